@@ -92,7 +92,7 @@ fn a_read_sees_every_commit_or_fails() {
     no_request_gets_old_rows(&up);
     a_transaction_that_follows_another_in_one_request_is_fresh(&up);
     a_waiting_session_can_be_interrupted(&up);
-    each_statement_is_fresh_unless_its_transaction_may_block_the_replay(&up);
+    each_statement_is_fresh_unless_its_transaction_blocks_the_replay(&up);
     other_sessions_hold_no_read_up(&up);
     a_mistyped_setting_is_refused(&up);
     one_replica_can_be_reached(&up);
@@ -180,7 +180,7 @@ fn a_waiting_session_can_be_interrupted(up: &Up) {
     });
 }
 
-fn each_statement_is_fresh_unless_its_transaction_may_block_the_replay(up: &Up) {
+fn each_statement_is_fresh_unless_its_transaction_blocks_the_replay(up: &Up) {
     let home = &up.directory;
     let mut reader = Reader::connect(up, "");
     reader.ask(&format!("begin; set local quorate.read_timeout = 200; {COUNT}")).unwrap();
@@ -190,7 +190,10 @@ fn each_statement_is_fresh_unless_its_transaction_may_block_the_replay(up: &Up) 
     drop(stopped);
     assert_eq!(Reader::connect(up, "").ask(COUNT), after);
     assert_eq!(reader.ask(&format!("rollback and chain; {COUNT}")), after);
+    let mut bystander = Reader::connect(up, "");
+    bystander.ask("begin; set local quorate.read_timeout = 500; select 1").unwrap();
     query(home, "begin; lock rows; insert into rows values (1); commit");
+    assert_eq!(bystander.ask("table later"), LATE, "it has no lock, so it waits");
     assert_eq!(reader.ask(COUNT), after, "it is not cancelled");
     assert_eq!(reader.ask(&format!("commit; {COUNT}")), Ok(query(home, COUNT)));
 }

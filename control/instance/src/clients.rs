@@ -36,7 +36,7 @@ impl ServerSite<'_> {
     /// path is published, and leaves the server to the endpoint's clients.
     pub(crate) fn set_up(
         &self,
-        reads: Option<FreshReads>,
+        reads: FreshReads,
         confirm: impl Fn() -> bool + Send + 'static,
     ) -> Result<ClientAccess> {
         let certificate = clients::certificate(self.spec, self.certificates, self.volume, false)?;

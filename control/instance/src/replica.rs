@@ -19,6 +19,7 @@ use quorate_fs::mounting::{MountOptions, Mounting};
 use quorate_fs::overlay::{Overlay, Snapshot};
 use quorate_fs::pinned::Pinned;
 use quorate_fs::source::Source;
+use quorate_postgres::fresh_reads::FreshReads;
 use quorate_postgres::memory::MemoryShare;
 use quorate_postgres::pause::Hold;
 use quorate_postgres::replica::{self, ReadReplica, ReplicaOptions, Waiting};
@@ -283,9 +284,9 @@ impl Replica<'_> {
         priority::raised(|| snapshot::keep_pinned(files, link.clone()))?;
         snapshot::keep_sliding(files, &home, reporter)?;
         let is_remote = matches!(role, Some(Role::Secondary { .. }));
-        // A secondary region keeps serving reads while it is cut off.
-        let reads = (!is_remote).then(|| snapshot::fresh_reads(files)).transpose()?;
-        let relay = priority::raised(|| relays.listen(programs, &slot, reads.clone()))?;
+        let reads =
+            if is_remote { FreshReads::of_remote_replica() } else { snapshot::fresh_reads(files) }?;
+        let relay = priority::raised(|| relays.listen(programs, &slot, &reads))?;
         let is_over = || {
             stop.is_over()
                 || is_outdated(files.pages().snapshot(), &leader)

@@ -7,13 +7,14 @@ use std::os::fd::{AsFd, BorrowedFd};
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
-use std::{fmt, io, thread};
+use std::{fmt, io, iter, thread};
 
 use parking_lot::Mutex;
 use quorate_decisions::SOUND;
 use quorate_decisions::read_index::{LEASE, ReadIndex};
 use quorate_fs::files::lease_clock;
 use quorate_preload::SharedRounds;
+use quorate_preload::rounds::{REMOTE_REPLICA, REPLICA};
 
 /// How often the lease is renewed. One renewal may be late without delaying a read.
 const RENEW_INTERVAL: Duration = Duration::from_millis(LEASE.subsec_millis() as u64 / 3);
@@ -69,8 +70,21 @@ impl FreshReads {
     /// no successor when it was called.
     pub fn of_replica(confirm: impl Fn(u64) -> bool + Send + Sync + 'static) -> io::Result<Self> {
         let reads = Self::new(Box::new(confirm))?;
-        reads.0.rounds.is_replica.store(1, Ordering::SeqCst);
+        reads.0.rounds.role.store(REPLICA, Ordering::SeqCst);
         Ok(reads)
+    }
+
+    /// Returns those of a replica in a secondary region, which keeps serving reads while it is cut
+    /// off. It has no rounds, and refuses the sessions that ask for fresh reads.
+    pub fn of_remote_replica() -> io::Result<Self> {
+        let reads = Self::new(Box::new(|_| false))?;
+        reads.0.rounds.role.store(REMOTE_REPLICA, Ordering::SeqCst);
+        Ok(reads)
+    }
+
+    /// Returns whether its sessions can wait for rounds.
+    pub(crate) fn has_rounds(&self) -> bool {
+        self.0.rounds.role.load(Ordering::SeqCst) != REMOTE_REPLICA
     }
 
     /// Starts those of the primary of `epoch`, for the sessions of the reader endpoint.
@@ -97,9 +111,12 @@ impl FreshReads {
         thread::Builder::new().name("rounds".into()).spawn(serve).map(drop)
     }
 
-    /// Publishes whether the replay waits for a transaction. No transaction then waits for it.
-    pub(crate) fn set_blocked(&self, is_blocked: bool) {
-        self.0.rounds.is_blocked.store(is_blocked.into(), Ordering::SeqCst);
+    /// Publishes the sessions for which the replay waits. They stop waiting for it.
+    pub(crate) fn set_blockers(&self, pids: &[u32]) {
+        let pids = pids.iter().chain(iter::repeat(&0));
+        for (word, pid) in self.0.rounds.blockers.iter().zip(pids) {
+            word.store(*pid, Ordering::SeqCst);
+        }
     }
 
     /// Returns whether a session needs another round.

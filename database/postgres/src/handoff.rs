@@ -58,7 +58,7 @@ pub struct ClientAccess {
     /// Which other machines the endpoints admit, if any. A migration must not admit more.
     pub remote: Option<AddressLimits>,
     /// What its read-only sessions wait for, unless their reads are eventual.
-    pub reads: Option<FreshReads>,
+    pub reads: FreshReads,
 }
 
 /// Returns the socket at which the server with these `sockets` takes clients, while it is open.

@@ -12,7 +12,7 @@ use std::{fs, thread};
 
 use quorate_fs::files::Files;
 use quorate_fs::pages::Pages;
-use quorate_preload::rounds::READ_INDEX;
+use quorate_preload::rounds::{READ_INDEX, READS};
 use quorate_runtime::clock::Timestamp;
 use quorate_runtime::stall::StallTimer;
 use serde::{Deserialize, Serialize};
@@ -295,7 +295,9 @@ impl ReadReplica {
         let link = point_at(&leader, places.sockets())?;
         let mut session =
             Vec::from_iter((programs.major() >= 14).then(|| "idle_session_timeout=0".into()));
-        let reads = options.access.as_ref().and_then(|access| access.reads.as_ref());
+        let reads = options.access.as_ref().map(|access| &access.reads);
+        let reads = reads.filter(|reads| reads.has_rounds());
+        settings.extend(reads.is_none().then(|| format!("{}=eventual", READS.to_string_lossy())));
         session.extend(reads.map(|_| format!("{}=on", READ_INDEX.to_string_lossy())));
         settings.extend(options.instance.iter().map(|name| format!("cluster_name={name}")));
         settings.push(format!(

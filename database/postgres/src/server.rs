@@ -151,11 +151,10 @@ impl Server {
             quorate_preload::preload(&mut command).map_err(doing("starting the server"))?;
         }
         command.stdin(Stdio::null());
-        let reads = access.and_then(|access| access.reads.as_ref());
         let mirror =
             [Attachment::Mirror, Attachment::Index].into_iter().zip(mirror.iter().flatten());
         let mut attached = Vec::from_iter(mirror.map(|(kind, file)| (kind, file.as_fd())));
-        attached.extend(reads.map(|reads| (Attachment::Rounds, reads.as_fd())));
+        attached.extend(access.map(|access| (Attachment::Rounds, access.reads.as_fd())));
         if !attached.is_empty() {
             quorate_preload::pass(&mut command, &attached).map_err(doing("starting the server"))?;
         }

@@ -244,8 +244,9 @@ impl RelayGroup {
         &self,
         programs: &Programs,
         directory: &Path,
-        reads: Option<FreshReads>,
+        reads: &FreshReads,
     ) -> io::Result<WalRelay> {
+        let reads = reads.has_rounds().then(|| reads.clone());
         let path = socket(directory);
         let _ = fs::remove_file(&path);
         let listener = UnixListener::bind(&path)?;

@@ -35,14 +35,23 @@ const WANTED: u32 = 1;
 /// A question is in flight. The instance looks again when that is answered.
 const ASKING: u32 = 2;
 
+/// The [`Rounds::role`] of a replica, where all sessions wait. That of a primary is zero.
+pub const REPLICA: u32 = 1;
+
+/// That of a replica in a secondary region, which has no rounds.
+pub const REMOTE_REPLICA: u32 = 2;
+
+/// The most [`Rounds::blockers`]. Further ones are published once these have finished.
+pub const BLOCKERS_MAX: usize = 32;
+
 /// The shared words. Round numbers wrap.
 #[derive(Debug, Default)]
 #[repr(C)]
 pub struct Rounds {
-    /// Not zero if all sessions wait.
-    pub is_replica: AtomicU32,
-    /// Not zero while the replay waits for a transaction.
-    pub is_blocked: AtomicU32,
+    /// What the server is.
+    pub role: AtomicU32,
+    /// The process IDs of waiting sessions for whose transactions the replay waits in turn.
+    pub blockers: [AtomicU32; BLOCKERS_MAX],
     demand: AtomicU32,
     begun: AtomicU32,
     /// The futex on which the instance sleeps. Each ring changes it.
@@ -89,6 +98,8 @@ pub enum Reads {
     Fresh(Duration),
     /// It never waits.
     Eventual,
+    /// It has asked for fresh reads where there are none.
+    Unavailable,
     /// The setting of this name is invalid.
     Invalid(&'static CStr),
 }

@@ -7,7 +7,7 @@ use serde_json::Value;
 
 use super::{ROWS, Region};
 use crate::support::postgres::{Psql, restore_point};
-use crate::support::{Process, http, require, signal, wait_long_until};
+use crate::support::{Process, http, require, run, signal, text, wait_long_until};
 
 #[test]
 #[ignore = "system: needs PostgreSQL and FUSE"]
@@ -20,6 +20,9 @@ fn three_regions_follow_a_backtrack_a_switchover_and_a_failover() {
     east.add("north", &north, &[]);
     assert_eq!(north.query("insert into t values (1) returning pg_is_in_recovery()"), "f");
     north.wait_for_replica("1");
+    let fresh = "set quorate.reads = fresh; table t";
+    let refused = run(&["pg", "psql", "--dir", text(&north.home), "--on", "reader1", "-c", fresh]);
+    assert!(String::from_utf8_lossy(&refused.stderr).contains("secondary region"), "{refused:?}");
     west.refuses(&["pg", "backtrack", "--ago", "1"], "run this command in the primary region");
 
     let point = restore_point(&east.home, "update t set n = n");
@@ -130,7 +133,7 @@ fn an_interrupted_switchover_is_completed_or_taken_back() {
     east.signal_writer("-KILL");
     signal_nodes("-CONT");
     wait_long_until("it is repeated", || {
-        crate::support::run(&east.arguments(&["region", "switchover", "west"])).status.success()
+        run(&east.arguments(&["region", "switchover", "west"])).status.success()
     });
     assert_eq!(west.query(ROWS), "1");
     west.run(&["region", "switchover", "main"]);

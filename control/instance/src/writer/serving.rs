@@ -236,7 +236,7 @@ impl Epoch<'_> {
         };
         let epoch = self.opened.epoch.counter();
         let reads = priority::raised(|| FreshReads::of_primary(epoch, confirm.clone()))?;
-        let access = site.set_up(Some(reads), confirm.clone())?;
+        let access = site.set_up(reads, confirm.clone())?;
         if needs_lease && access.direct.is_none() {
             let watchdog = watchdog.ok_or("the primary has no watchdog to enforce its lease")?;
             priority::raised(|| watchdog.require_lease(confirm))?;

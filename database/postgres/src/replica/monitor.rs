@@ -33,6 +33,15 @@ const LAG_QUERY: &str = "select \
     pg_last_wal_receive_lsn() received \
     where wait_event = 'RecoveryWalStream' and (received - '0/0') % 8192 = 0)) reached";
 
+/// Returns the sessions that wait for the replay while it waits for them: for a lock, or else for a
+/// snapshot or a buffer pin, which only an open cursor keeps between two statements.
+const BLOCKERS_QUERY: &str = "select to_json(array(select a.pid \
+    from pg_stat_get_activity(null) s, pg_stat_get_activity(null) a \
+    where s.backend_type = 'startup' and a.wait_event_type = 'Extension' and case \
+    when s.wait_event_type = 'Lock' then a.pid in (select held.pid from pg_locks wanted \
+    join pg_locks held using (database, relation) where not wanted.granted and wanted.pid = s.pid) \
+    else a.backend_xmin is not null end))";
+
 /// Returns a query that counts the sessions of clients, and closes those that have been idle
 /// outside a transaction for `idle_max`.
 fn drain_query(idle_max: Option<Duration>) -> String {
@@ -130,7 +139,10 @@ fn run(
         shared.upgrade().inspect(|shared| shared.lock().is_disconnected = session.is_none());
         let polled = session.as_ref().map(|session| poll(session, drain.as_deref(), &is_over));
         let is_blocked = matches!(polled, Some(Ok(Some(Sample { is_blocked: true, .. }))));
-        reads.inspect(|reads| reads.set_blocked(is_blocked));
+        let asked = session.as_ref().filter(|_| is_blocked);
+        let blockers: Option<Vec<u32>> =
+            asked.and_then(|session| session.json(BLOCKERS_QUERY, &is_over).ok());
+        reads.inspect(|reads| reads.set_blockers(&blockers.unwrap_or_default()));
         match polled {
             Some(Ok(Some(mut sample))) => {
                 let now = clock.now();

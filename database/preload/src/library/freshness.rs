@@ -10,7 +10,7 @@ use core::sync::atomic::{AtomicBool, AtomicPtr, AtomicU32};
 use core::time::Duration;
 
 use super::postgres;
-use super::rounds::{self, READER_SESSION, Reads, Rounds};
+use super::rounds::{self, READER_SESSION, REMOTE_REPLICA, REPLICA, Reads, Rounds};
 use super::system::{self, Descriptor};
 
 /// How long a login waits, for a new role or database. Its settings are not known yet.
@@ -47,18 +47,30 @@ fn shared() -> Option<&'static Rounds> {
     unsafe { ROUNDS.load(Relaxed).as_ref() }
 }
 
-fn is_replica() -> bool {
-    shared().is_some_and(|rounds| rounds.is_replica.load(Relaxed) != 0)
+fn role() -> Option<u32> {
+    shared().map(|rounds| rounds.role.load(Relaxed))
+}
+
+fn reads() -> Reads {
+    match Reads::of(postgres::setting) {
+        Reads::Fresh(_) if role() == Some(REMOTE_REPLICA) => Reads::Unavailable,
+        reads => reads,
+    }
+}
+
+fn blocks_replay() -> bool {
+    let own = system::getpid();
+    shared().is_some_and(|words| words.blockers.iter().any(|pid| pid.load(Relaxed) == own))
 }
 
 /// Returns whether this session, which has just logged in, is one that waits.
 pub(crate) fn applies() -> bool {
-    is_replica() || (shared().is_some() && postgres::setting(READER_SESSION).is_some())
+    role().is_some_and(|role| role != 0 || postgres::setting(READER_SESSION).is_some())
 }
 
 /// Runs in a new backend, before PostgreSQL's own code.
 pub(crate) fn await_login() {
-    if is_replica() {
+    if role() == Some(REPLICA) {
         await_round(LOGIN_WAIT, || false);
     }
 }
@@ -84,7 +96,7 @@ pub(crate) fn after_transaction() {
 }
 
 fn before_snapshot() {
-    let reads = Reads::of(postgres::setting);
+    let reads = reads();
     // An interrupt may end the wait with an error.
     let was_stale = IS_STALE.swap(reads != Reads::Eventual, Relaxed);
     let Reads::Fresh(timeout) = reads else { return };
@@ -96,8 +108,7 @@ fn before_snapshot() {
         postgres::set_waiting(true);
         postgres::check_for_interrupts();
         // It may also be waiting for this transaction, which must then be allowed to finish.
-        let is_blocked = shared().is_some_and(|words| words.is_blocked.load(Relaxed) != 0);
-        is_yielding.set(is_blocked && postgres::has_snapshot());
+        is_yielding.set(postgres::has_snapshot() && blocks_replay());
         WAS_CANCELLED.store(postgres::is_cancelled() && !was_cancelled, Relaxed);
         is_yielding.get() || WAS_CANCELLED.load(Relaxed)
     };
@@ -119,7 +130,7 @@ fn before_snapshot() {
 
 /// Returns the session's settings, if they forbid it to read now.
 pub(crate) fn refusal() -> Option<Reads> {
-    let reads = IS_STALE.load(Relaxed).then(|| Reads::of(postgres::setting));
+    let reads = IS_STALE.load(Relaxed).then(reads);
     reads.filter(|reads| *reads != Reads::Eventual)
 }
 

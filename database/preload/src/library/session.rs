@@ -29,6 +29,12 @@ const LATE: Refusal = (
 
 const CANCELLED: Refusal = (b"57014", c"canceling statement due to user request", "");
 
+const UNAVAILABLE: Refusal = (
+    b"0A000",
+    c"a replica in a secondary region cannot serve fresh reads",
+    "Read in the primary region, or set quorate.reads to 'eventual'.",
+);
+
 const INVALID_READS: Refusal = (
     b"22023",
     c"invalid value for parameter \"quorate.reads\"",
@@ -144,6 +150,7 @@ fn refusal() -> Option<Refusal> {
     Some(match freshness::refusal()? {
         Reads::Invalid(name) if name == READS => INVALID_READS,
         Reads::Invalid(_) => INVALID_TIMEOUT,
+        Reads::Unavailable => UNAVAILABLE,
         _ if freshness::was_cancelled() => CANCELLED,
         Reads::Fresh(_) | Reads::Eventual => LATE,
     })

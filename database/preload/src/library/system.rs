@@ -115,6 +115,7 @@ impl Statx {
 unsafe extern "C" {
     pub(crate) safe fn abort() -> !;
     pub(crate) safe fn geteuid() -> c_uint;
+    pub(crate) safe fn getpid() -> c_uint;
     pub(crate) safe fn socket(domain: c_int, kind: c_int, protocol: c_int) -> c_int;
     pub(crate) safe fn socketpair(
         domain: c_int,
