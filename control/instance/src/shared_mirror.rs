@@ -22,6 +22,7 @@ use quorate_runtime::clock::{Clock, Timestamp};
 use quorate_runtime::tls::Access;
 use quorate_spec::fault::Fault;
 use quorate_spec::locate::ClusterDir;
+use quorate_spec::reports::SupervisorLink;
 use quorate_volume::changes::VolumeLog;
 use quorate_volume::client::Client;
 use quorate_volume::cluster_file::ClusterFile;
@@ -109,22 +110,35 @@ pub fn watch_disk(cluster: &Path) -> Arc<()> {
     running
 }
 
+/// How far a standby writer has filled its mirror.
+#[derive(Clone, Copy, Eq, PartialEq)]
+enum Warmth {
+    /// It lacks part of the working sets, for which a switchover waits.
+    Cold,
+    /// There is more to fetch at once.
+    Filling,
+    /// It has what fits of the volume at this point.
+    Current(Lsn),
+}
+
 /// Keeps the mirror in the directory of a machine warm, until the result is dropped.
-pub(crate) fn keep_warm(cluster: ClusterDir) -> Option<Arc<()>> {
+pub(crate) fn keep_warm(cluster: ClusterDir, link: SupervisorLink) -> Option<Arc<()>> {
     let running = Arc::default();
     let is_running = Arc::downgrade(&running);
     let run = move || {
         priority::lower();
-        let mut warm_at = None;
+        let mut warmth = Warmth::Cold;
         loop {
-            thread::sleep(if warm_at.is_some() { ROUND } else { FULL_ROUND });
+            link.update(|report| report.is_warming = warmth == Warmth::Cold);
+            thread::sleep(if matches!(warmth, Warmth::Current(_)) { ROUND } else { FULL_ROUND });
             if is_running.strong_count() == 0 {
-                return;
+                return link.update(|report| report.is_warming = false);
             }
-            match warm(&cluster, warm_at, &is_running) {
-                Ok(point) => warm_at = point,
+            match warm(&cluster, warmth, &is_running) {
+                Ok(reached) => warmth = reached,
                 Err(error) => {
                     tracing::debug!(%error, "cannot warm the mirror");
+                    link.update(|report| report.is_warming = false);
                     thread::sleep(ROUND);
                 }
             }
@@ -133,21 +147,16 @@ pub(crate) fn keep_warm(cluster: ClusterDir) -> Option<Arc<()>> {
     thread::Builder::new().name("mirror".into()).spawn(run).ok().map(|_| running)
 }
 
-/// Brings the mirror to the volume's current point, unless it is already `warm_at` that. Returns
-/// the point, or `None` if there is more to fetch at once.
-fn warm(
-    dir: &ClusterDir,
-    warm_at: Option<Lsn>,
-    is_running: &Weak<()>,
-) -> Result<Option<Lsn>, Fault> {
+/// Runs one round, which brings the mirror from this `warmth` closer to the volume's current point.
+fn warm(dir: &ClusterDir, warmth: Warmth, is_running: &Weak<()>) -> Result<Warmth, Fault> {
     let cluster = &dir.directory;
     let file = dir.file()?.ok_or("the cluster file is missing")?;
     // This precedes the pin, so that its stamp is not the later of the two.
     let (mirror, stamp) = Mirror::open(&cluster.join(DIRECTORY), file.volume())?;
     mirror.maintain();
     let mut writer = file.connect(REQUEST_TIMEOUT)?;
-    if warm_at == Some(writer.status()?.vdl.lsn()) && stamp.is_some() {
-        return Ok(warm_at);
+    if warmth == Warmth::Current(writer.status()?.vdl.lsn()) && stamp.is_some() {
+        return Ok(warmth);
     }
     let pinned = Pinned::new(writer, &file.access(), REQUEST_TIMEOUT)?;
     let (epoch, lsn) = (pinned.epoch(), pinned.point());
@@ -158,11 +167,19 @@ fn warm(
     let (clock, is_full) = (Clock::start(), || files.mirror().is_some_and(Mirror::is_full));
     let is_late = || clock.now() > Timestamp::new(if is_full() { FULL_ROUND } else { ROUND });
     let is_stopped = || is_running.strong_count() == 0;
-    working_set::warm(&files, file.volume(), cluster, &|| is_late() || is_stopped());
+    let is_over = &|| is_late() || is_stopped();
+    working_set::warm(&files, file.volume(), cluster, is_over);
+    if warmth != Warmth::Cold {
+        files.fill_mirror(is_over);
+    }
     let has_more = is_late() && !is_full();
     // The mirror now belongs to the active writer.
     if !is_stopped() {
         files.save_mirror(|| Stamp { writer: epoch.instance(), lsn })?;
     }
-    Ok((!has_more).then_some(lsn))
+    Ok(match (warmth == Warmth::Cold, has_more) {
+        (true, true) => Warmth::Cold,
+        (true, false) | (false, true) => Warmth::Filling,
+        (false, false) => Warmth::Current(lsn),
+    })
 }

@@ -43,6 +43,8 @@ pub struct InstanceReport {
     pub replicas: [Option<ServerReport>; 2],
     /// Whether it is a standby writer that is meant to run those.
     pub is_reading_standby: bool,
+    /// Whether it is a standby writer whose mirror has yet to get the working sets.
+    pub is_warming: bool,
     /// The active writer's archiver.
     pub archive: Option<ArchiveStatus>,
     /// The active writer's region, if the database has several.
@@ -135,7 +137,7 @@ impl InstanceReport {
     /// Returns what remains once its process is gone or unreachable.
     #[must_use]
     pub fn closed(mut self) -> Option<Self> {
-        (self.replicas, self.is_reading_standby) = Default::default();
+        (self.replicas, self.is_reading_standby, self.is_warming) = Default::default();
         self.writer.as_mut()?.close();
         Some(self)
     }

@@ -19,6 +19,9 @@ use crate::ownership::Owner;
 /// How long another machine may take to become the only standby.
 const STANDBY_TIMEOUT: Duration = Duration::from_secs(30);
 
+/// How long a switchover waits for that machine's mirror. The primary serves meanwhile.
+const WARMING_TIMEOUT: Duration = Duration::from_secs(60);
+
 /// Switches the primary over to the standby, whichever that is.
 pub(crate) fn to_standby(context: &Context, drain: Duration, task: &Task) -> Result<Switchover> {
     let stop_writer = |name: &str| {
@@ -151,11 +154,26 @@ fn switch_to(
     let result = match notify_if_slow(&|message| task.notify(message), &step, wait) {
         false => refuse(fault!(Timeout, "it has not become the only standby"; "see its log")),
         true if fails_here => move_failed_primary(context, to, task),
-        true => switch(),
+        true => {
+            await_mirror(context, to, task);
+            switch()
+        }
     };
     *context.successor.lock() = None;
     context.wake();
     result
+}
+
+/// Waits until the standby on `to` has the working sets. It may only just have started.
+fn await_mirror(context: &Context, to: &str, task: &Task) {
+    let is_warming = || {
+        let state = context.state_of(to).filter(|_| !task.cancellation().load(Ordering::Relaxed));
+        state.is_some_and(|state| state.instances.get(to).is_some_and(|it| it.is_warming))
+            && context.last_writer().is_some_and(|(state, _)| state.is_open)
+    };
+    let step = format!("loading the working set on `{to}`");
+    let wait = || context.wait_until(WARMING_TIMEOUT, || !is_warming());
+    notify_if_slow(&|message| task.notify(message), &step, wait);
 }
 
 /// Leaves the volume to the standby on `to`, while PostgreSQL does not start here.

@@ -69,7 +69,8 @@ impl Slots {
             && let Some((mut server, _)) =
                 self.current.take_if(|(it, _)| is_leaving || it.is_primary_paused())
         {
-            let reason = if is_leaving { "it is being removed" } else { "the primary is paused" };
+            let reason =
+                if is_leaving { "it is being removed or moved" } else { "the primary is paused" };
             tracing::info!(reason, "draining the replica");
             server.replica.drain();
             (self.draining, self.outdated) = (Some((server, now)), None);

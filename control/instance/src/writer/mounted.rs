@@ -89,7 +89,7 @@ pub(super) fn serve(
     let mut retries = 0;
     let write = || loop {
         is_active.store(config.takes_over || !config.is_standby, Ordering::Relaxed);
-        let warming = warms_mirror.then(|| shared_mirror::keep_warm(cluster.clone()));
+        let warming = warms_mirror.then(|| shared_mirror::keep_warm(cluster.clone(), link.clone()));
         let opened = mount::open_volume(config.clone(), listen, stop);
         drop(warming);
         let ending = match opened {

@@ -117,6 +117,7 @@ impl Table {
                 own.clone_from(report);
             }
             (own.replicas, own.is_reading_standby) = (replicas, is_reading_standby);
+            own.is_warming = report.is_warming;
         }
         local
     }

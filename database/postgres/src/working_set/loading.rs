@@ -1,4 +1,4 @@
-//! Loads working sets into the mirror of a new primary, and the database into that of a standby.
+//! Loads working sets into the mirror of a new primary or of a standby writer.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -38,7 +38,7 @@ pub(super) fn load<'a, P: Pages>(
     let (extents, clock) = (densest_first(extents), Clock::start());
     for batch in extents.chunks(EXTENTS_AT_ONCE) {
         let started = clock.now();
-        fetch(&*files.upgrade().filter(|files| files.failed().is_none())?, batch);
+        files.upgrade().filter(|files| files.failed().is_none())?.prefetch(&blocks(batch));
         if started > Timestamp::new(UNPACED) {
             thread::sleep((clock.now().since(started) * PAUSE_FACTOR).min(PAUSE_MAX));
         }
@@ -46,8 +46,8 @@ pub(super) fn load<'a, P: Pages>(
     (!extents.is_empty()).then(|| extents.len() as u64 * EXTENT_BYTES)
 }
 
-/// Fills the mirror of `files`, a snapshot of `volume`, until the time `is_over`. It begins with
-/// the working sets of the primary, and of the replicas that have their directories in `cluster`.
+/// Fills the mirror of `files`, a snapshot of `volume`, until the time `is_over`, with the working
+/// sets of the primary, and of the replicas that have their directories in `cluster`.
 pub fn warm<P: Pages>(
     files: &Files<P>,
     volume: VolumeId,
@@ -57,15 +57,14 @@ pub fn warm<P: Pages>(
     let sets = [primary::stored(files, volume).unwrap_or_default(), of_replicas(cluster)];
     let extents = densest_first(sets.iter().flat_map(|set| parse(set)));
     let batches = extents.chunks(EXTENTS_AT_ONCE).take_while(|_| !is_over());
-    batches.for_each(|batch| fetch(files, batch));
-    files.fill_mirror(is_over);
+    batches.for_each(|batch| files.prefetch(&blocks(batch)));
 }
 
-fn fetch<P: Pages>(files: &Files<P>, extents: &[Extent<'_>]) {
-    files.prefetch(&Vec::from_iter(extents.iter().flat_map(|(path, extent)| {
+fn blocks(extents: &[Extent<'_>]) -> Vec<(String, u64)> {
+    Vec::from_iter(extents.iter().flat_map(|(path, extent)| {
         let blocks = extent * EXTENT_BLOCKS..(extent + 1) * EXTENT_BLOCKS;
         blocks.map(move |block| (format!("{DATA}/{path}"), block))
-    })));
+    }))
 }
 
 /// Sorts the files by the share of their extents that is in use, and then by size. The pages of
