@@ -190,12 +190,31 @@ impl FreshReadBenchmark {
         let rate_before = self.reads(&old.endpoint, CLIENTS)?;
         let result: Value = machines.run(&["switch", "--to", "reader1", "--json"])?.parse()?;
         let downtime = result.get("downtime_seconds").and_then(Value::as_f64);
-        let output = new.endpoint.pgbench_progress(&format!("-n -S {CLIENTS} -T 6 -P 1"))?;
+        let output = new.endpoint.pgbench_progress(&format!("-n -S {CLIENTS} -T 8 -P 1"))?;
         Ok(FreshReadResult::Promotion {
             database_bytes,
             downtime_seconds: downtime.ok_or("the switchover has reported no downtime")?,
             rate_before,
-            rate_after: super::sql::figure(&output, "progress: 5.0 s, ")?,
+            rate_after: rate_in_fifth_second(&output).ok_or("pgbench has reported no progress")?,
         })
+    }
+}
+
+/// A report of `pgbench` may be late, and then covers the seconds that it has skipped.
+fn rate_in_fifth_second(output: &str) -> Option<f64> {
+    output.lines().find_map(|line| {
+        let (time, rest) = line.strip_prefix("progress: ")?.split_once(" s, ")?;
+        rest.split(' ').next()?.parse().ok().filter(|_| time.parse().is_ok_and(|at: f64| at >= 5.0))
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_late_report_counts() {
+        let output = "progress: 4.0 s, 1.0 tps\nprogress: 5.4 s, 2.5 tps\nprogress: 6.0 s, 3.0 tps";
+        assert_eq!(rate_in_fifth_second(output), Some(2.5));
     }
 }
