@@ -13,7 +13,7 @@ use postgres::{Client, Config, NoTls, SimpleQueryMessage};
 
 use super::deployment::{BUNDLE, Deployment, HOST_NAME};
 use crate::support::machines::{Family, Login};
-use crate::support::{require, wait_long_until};
+use crate::support::{require, wait_long_until, wait_until};
 
 const READ: &str = "select n from beat";
 
@@ -239,4 +239,31 @@ fn a_promoted_replica_and_the_old_primary_exchange_their_machines() {
     runs_on(&deployment, promoted, lost);
     deployment.wait_until_healthy();
     assert_eq!(deployment.replicas().unwrap(), ["reader1", "reader2"]);
+}
+
+#[test]
+#[ignore = "long: needs PostgreSQL, FUSE, root and dnsmasq"]
+fn a_replica_beside_no_standby_writer_is_promoted_with_its_working_set() {
+    let deployment = Deployment::start("machines-warm-promotion", Family::V4);
+    deployment.client().query("create table wide as select generate_series(1, 300000) id");
+    deployment.client().query("checkpoint");
+    add_replicas(&deployment);
+    deployment.wait_until_healthy();
+    let mut machines = deployment.machines.iter().zip(1..);
+    let (cold, number) = machines
+        .find(|(machine, _)| machine.run("pgrep -f '[w]riter.toml' || true").trim().is_empty())
+        .unwrap();
+    deployment.quorate(&format!("pg psql --on reader{number} -c 'select count(*) from wide'"));
+    let set = format!("cat /var/lib/quorate/reader{number}/working-set.txt || true");
+    wait_long_until("the set has the table", || cold.run(&set).split(' ').count() > 150);
+    deployment.quorate(&format!("pg switch --to reader{number}"));
+    let log =
+        format!("grep 'mirror confirmed' /var/lib/quorate/{}/messages.txt || true", cold.name);
+    let mut bytes = None;
+    wait_until("the primary has found a mirror", || {
+        let line = cold.run(&log);
+        bytes = line.split(' ').find_map(|word| word.strip_prefix("bytes=")?.parse().ok());
+        bytes.is_some()
+    });
+    assert!(bytes > Some(8_u64 << 20), "{bytes:?}");
 }
