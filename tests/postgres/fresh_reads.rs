@@ -93,6 +93,7 @@ fn a_read_sees_every_commit_or_fails() {
     a_transaction_that_follows_another_in_one_request_is_fresh(&up);
     a_waiting_session_can_be_interrupted(&up);
     each_statement_is_fresh_unless_its_transaction_blocks_the_replay(&up);
+    only_the_cursor_that_a_vacuum_waits_for_continues(&up);
     other_sessions_hold_no_read_up(&up);
     a_mistyped_setting_is_refused(&up);
     one_replica_can_be_reached(&up);
@@ -196,6 +197,26 @@ fn each_statement_is_fresh_unless_its_transaction_blocks_the_replay(up: &Up) {
     assert_eq!(bystander.ask("table later"), LATE, "it has no lock, so it waits");
     assert_eq!(reader.ask(COUNT), after, "it is not cancelled");
     assert_eq!(reader.ask(&format!("commit; {COUNT}")), Ok(query(home, COUNT)));
+}
+
+fn only_the_cursor_that_a_vacuum_waits_for_continues(up: &Up) {
+    let home = &up.directory;
+    let options = "autovacuum_enabled = off, vacuum_truncate = off";
+    query(home, &format!("create table pinned with ({options}) as select generate_series(1, 9) n"));
+    query(home, "delete from pinned where n > 5");
+    let [mut holder, mut bystander] = [(); 2].map(|()| Reader::connect(up, ""));
+    wait_until("the feedback has passed the deletion", || {
+        let held = "select from pg_stat_replication where age(backend_xmin) > 0";
+        query(home, &format!("select not exists({held})")) == "t"
+    });
+    holder.ask("begin; declare one cursor for table pinned; fetch one").unwrap();
+    let other = "begin; set local quorate.read_timeout = 500; declare other cursor for select 1";
+    bystander.ask(other).unwrap();
+    query(home, "vacuum pinned");
+    let after = insert(home);
+    assert_eq!(bystander.ask(COUNT), LATE);
+    assert_eq!(holder.ask("fetch one").unwrap(), "2", "it is not cancelled");
+    assert_eq!(holder.ask(&format!("commit; {COUNT}")), after);
 }
 
 /// The default timeout applies to each of these reads.

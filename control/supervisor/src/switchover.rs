@@ -149,31 +149,34 @@ fn switch_to(
             if peer.name == to { writer == WriterState::Ready } else { !writer.is_running() }
         })
     };
-    let step = format!("waiting for `{to}` to become the standby");
-    let wait = || context.wait_until(STANDBY_TIMEOUT, is_alone);
-    let result = match notify_if_slow(&|message| task.notify(message), &step, wait) {
-        false => refuse(fault!(Timeout, "it has not become the only standby"; "see its log")),
-        true if fails_here => move_failed_primary(context, to, task),
-        true => {
-            await_mirror(context, to, task);
-            switch()
-        }
+    let primary = || dir.reports().primary().map(|primary| primary.writer).filter(|_| !fails_here);
+    let before = primary();
+    let is_cancelled = || task.cancellation().load(Ordering::Relaxed);
+    let wait = |step: &str, timeout, is_done: &dyn Fn() -> bool| {
+        let is_over = || is_done() || is_cancelled() || primary() != before;
+        let notify = &|message: &str| task.notify(message);
+        notify_if_slow(notify, step, || context.wait_until(timeout, is_over));
+    };
+    wait(&format!("waiting for `{to}` to become the standby"), STANDBY_TIMEOUT, &is_alone);
+    let is_warming = || {
+        let state = context.state_of(to).filter(|_| !fails_here && is_alone());
+        state.is_some_and(|state| state.instances.get(to).is_some_and(|own| own.is_warming))
+    };
+    wait(&format!("loading the working set on `{to}`"), WARMING_TIMEOUT, &|| !is_warming());
+    let result = if is_cancelled() {
+        Err(fault!(Cancelled, "the switchover was cancelled, and the primary is unchanged"))
+    } else if primary() != before {
+        refuse(fault!(Conflict, "the primary has failed meanwhile"; "see `quorate status`"))
+    } else if !is_alone() {
+        refuse(fault!(Timeout, "it has not become the only standby"; "see its log"))
+    } else if fails_here {
+        move_failed_primary(context, to, task)
+    } else {
+        switch()
     };
     *context.successor.lock() = None;
     context.wake();
     result
-}
-
-/// Waits until the standby on `to` has the working sets. It may only just have started.
-fn await_mirror(context: &Context, to: &str, task: &Task) {
-    let is_warming = || {
-        let state = context.state_of(to).filter(|_| !task.cancellation().load(Ordering::Relaxed));
-        state.is_some_and(|state| state.instances.get(to).is_some_and(|it| it.is_warming))
-            && context.last_writer().is_some_and(|(state, _)| state.is_open)
-    };
-    let step = format!("loading the working set on `{to}`");
-    let wait = || context.wait_until(WARMING_TIMEOUT, || !is_warming());
-    notify_if_slow(&|message| task.notify(message), &step, wait);
 }
 
 /// Leaves the volume to the standby on `to`, while PostgreSQL does not start here.

@@ -7,7 +7,7 @@ use std::os::fd::{AsFd, BorrowedFd};
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
-use std::{fmt, io, iter, thread};
+use std::{fmt, io, thread};
 
 use parking_lot::Mutex;
 use quorate_decisions::SOUND;
@@ -111,12 +111,10 @@ impl FreshReads {
         thread::Builder::new().name("rounds".into()).spawn(serve).map(drop)
     }
 
-    /// Publishes the sessions for which the replay waits. They stop waiting for it.
-    pub(crate) fn set_blockers(&self, pids: &[u32]) {
-        let pids = pids.iter().chain(iter::repeat(&0));
-        for (word, pid) in self.0.rounds.blockers.iter().zip(pids) {
-            word.store(*pid, Ordering::SeqCst);
-        }
+    /// Publishes the sessions for whose locks the replay waits. They stop waiting for it.
+    pub(crate) fn find_blockers(&self, search: impl FnOnce() -> Vec<u32>) {
+        self.0.rounds.find_blockers(search);
+        self.0.rounds.wake_sessions();
     }
 
     /// Returns whether a session needs another round.

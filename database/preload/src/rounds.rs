@@ -41,8 +41,8 @@ pub const REPLICA: u32 = 1;
 /// That of a replica in a secondary region, which has no rounds.
 pub const REMOTE_REPLICA: u32 = 2;
 
-/// The most [`Rounds::blockers`]. Further ones are published once these have finished.
-pub const BLOCKERS_MAX: usize = 32;
+/// The most blockers of the replay. Further ones are published once these have finished.
+const BLOCKERS_MAX: usize = 32;
 
 /// The shared words. Round numbers wrap.
 #[derive(Debug, Default)]
@@ -50,8 +50,10 @@ pub const BLOCKERS_MAX: usize = 32;
 pub struct Rounds {
     /// What the server is.
     pub role: AtomicU32,
-    /// The process IDs of waiting sessions for whose transactions the replay waits in turn.
-    pub blockers: [AtomicU32; BLOCKERS_MAX],
+    /// The process IDs of the sessions for whose locks the replay waits, as a search has found.
+    blockers: [AtomicU32; BLOCKERS_MAX],
+    searches_begun: AtomicU32,
+    searches_ended: AtomicU32,
     demand: AtomicU32,
     begun: AtomicU32,
     /// The futex on which the instance sleeps. Each ring changes it.
@@ -82,6 +84,25 @@ impl Rounds {
     /// Returns whether a session needs another round. If not, the next one that does will ring.
     pub fn is_wanted(&self) -> bool {
         self.demand.compare_exchange(ASKING, IDLE, SeqCst, SeqCst) == Err(WANTED)
+    }
+
+    /// Publishes the sessions for whose locks the replay waits, which `search` finds.
+    pub fn find_blockers<I: IntoIterator<Item = u32>>(&self, search: impl FnOnce() -> I) {
+        let number = self.searches_begun.fetch_add(1, SeqCst).wrapping_add(1);
+        let mut pids = search().into_iter();
+        self.blockers.iter().for_each(|word| word.store(pids.next().unwrap_or(0), SeqCst));
+        self.searches_ended.store(number, SeqCst);
+    }
+
+    /// Returns a search that has not begun yet. An earlier one may have seen a released lock.
+    pub fn next_search(&self) -> u32 {
+        self.searches_begun.load(SeqCst).wrapping_add(1)
+    }
+
+    /// Returns whether `search`, or a later one, has found that the replay waits for `pid`.
+    pub fn is_blocker(&self, pid: u32, search: u32) -> bool {
+        is_granted(search, self.searches_ended.load(SeqCst))
+            && self.blockers.iter().any(|word| word.load(SeqCst) == pid)
     }
 
     /// Publishes that `round` begins. Its question is sent afterwards.
@@ -158,6 +179,19 @@ mod tests {
             ["s", "-1", "5 sec", "1.2.3"].map(|text| of("", text)),
             [Reads::Invalid(READ_TIMEOUT); 4]
         );
+    }
+
+    #[test]
+    fn a_search_that_began_before_a_wait_does_not_end_it() {
+        let rounds = Rounds::default();
+        let mut search = 0;
+        rounds.find_blockers(|| {
+            search = rounds.next_search();
+            [7]
+        });
+        assert!(!rounds.is_blocker(7, search));
+        rounds.find_blockers(|| [7]);
+        assert!(rounds.is_blocker(7, search) && !rounds.is_blocker(8, search));
     }
 
     #[test]

@@ -59,6 +59,11 @@ impl SharedRounds {
         }
     }
 
+    /// Makes every waiting session look again whether it must still wait.
+    pub fn wake_sessions(&self) {
+        let _ = futex::wake(&self.granted, Flags::empty(), u32::MAX >> 1);
+    }
+
     /// Calls `work` at once and after each ring of the bell, until it returns false.
     pub fn serve(&self, mut work: impl FnMut() -> bool) {
         loop {

@@ -15,9 +15,12 @@ use crate::{PostgresError, ServerAddress, doing};
 /// How often the replica is polled.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
+/// The same while its replay waits for a lock. Each statement of the holder waits for one poll.
+const BLOCKED_POLL_INTERVAL: Duration = Duration::from_millis(10);
+
 /// Returns whether the replica is streaming and replaying, the bytes of WAL left to replay, the
 /// replay delay in milliseconds, the replayed LSN, [`Sample::reached`], whether replay waits for a
-/// transaction, and whether it is paused.
+/// lock, and whether it is paused.
 const LAG_QUERY: &str = "select \
     (select count(*) from pg_stat_wal_receiver \
     where status = 'streaming' and not pg_is_wal_replay_paused()), \
@@ -26,21 +29,21 @@ const LAG_QUERY: &str = "select \
     case when pg_last_wal_receive_lsn() <= reached then 0 else \
     coalesce((1000 * extract(epoch from now() - pg_last_xact_replay_timestamp()))::bigint, 0) end, \
     pg_wal_lsn_diff(pg_last_wal_replay_lsn(), '0/0'), reached - '0/0', \
-    exists(select from pg_stat_get_activity(null) where backend_type = 'startup' and \
-    (wait_event_type in ('Lock', 'BufferPin') or wait_event like 'RecoveryConflict%')), \
+    exists(select from pg_stat_get_activity(null) where backend_type = 'startup' \
+    and wait_event_type = 'Lock'), \
     pg_is_wal_replay_paused() \
     from greatest(pg_last_wal_replay_lsn(), (select received from pg_stat_get_activity(null), \
     pg_last_wal_receive_lsn() received \
     where wait_event = 'RecoveryWalStream' and (received - '0/0') % 8192 = 0)) reached";
 
-/// Returns the sessions that wait for the replay while it waits for them: for a lock, or else for a
-/// snapshot or a buffer pin, which only an open cursor keeps between two statements.
-const BLOCKERS_QUERY: &str = "select to_json(array(select a.pid \
-    from pg_stat_get_activity(null) s, pg_stat_get_activity(null) a \
-    where s.backend_type = 'startup' and a.wait_event_type = 'Extension' and case \
-    when s.wait_event_type = 'Lock' then a.pid in (select held.pid from pg_locks wanted \
-    join pg_locks held using (database, relation) where not wanted.granted and wanted.pid = s.pid) \
-    else a.backend_xmin is not null end))";
+/// Returns the sessions that wait for the replay, and have a lock that it needs. `pg_blocking_pids`
+/// does not know the startup process.
+const BLOCKERS_QUERY: &str = "select to_json(array(select distinct held.pid \
+    from pg_locks wanted join pg_locks held using (database, relation) \
+    where not wanted.granted and held.granted \
+    and wanted.pid in (select pid from pg_stat_get_activity(null) where backend_type = 'startup') \
+    and held.pid in (select pid from pg_stat_get_activity(null) \
+    where wait_event_type = 'Extension')))";
 
 /// Returns a query that counts the sessions of clients, and closes those that have been idle
 /// outside a transaction for `idle_max`.
@@ -139,10 +142,9 @@ fn run(
         shared.upgrade().inspect(|shared| shared.lock().is_disconnected = session.is_none());
         let polled = session.as_ref().map(|session| poll(session, drain.as_deref(), &is_over));
         let is_blocked = matches!(polled, Some(Ok(Some(Sample { is_blocked: true, .. }))));
-        let asked = session.as_ref().filter(|_| is_blocked);
-        let blockers: Option<Vec<u32>> =
-            asked.and_then(|session| session.json(BLOCKERS_QUERY, &is_over).ok());
-        reads.inspect(|reads| reads.set_blockers(&blockers.unwrap_or_default()));
+        if is_blocked && let Some((reads, session)) = reads.zip(session.as_ref()) {
+            reads.find_blockers(|| session.json(BLOCKERS_QUERY, &is_over).unwrap_or_default());
+        }
         match polled {
             Some(Ok(Some(mut sample))) => {
                 let now = clock.now();
@@ -153,7 +155,7 @@ fn run(
             Some(Err(error)) if error.sqlstate().is_none() => session = None,
             Some(Ok(None) | Err(_)) | None => {}
         }
-        thread::sleep(POLL_INTERVAL);
+        thread::sleep(if is_blocked { BLOCKED_POLL_INTERVAL } else { POLL_INTERVAL });
     }
 }
 

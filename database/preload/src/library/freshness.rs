@@ -58,9 +58,10 @@ fn reads() -> Reads {
     }
 }
 
-fn blocks_replay() -> bool {
-    let own = system::getpid();
-    shared().is_some_and(|words| words.blockers.iter().any(|pid| pid.load(Relaxed) == own))
+/// Returns whether the replay waits for a page of this session, or by `search` for one of its locks.
+fn blocks_replay(search: u32) -> bool {
+    postgres::pins_awaited_buffer()
+        || shared().is_some_and(|words| words.is_blocker(system::getpid(), search))
 }
 
 /// Returns whether this session, which has just logged in, is one that waits.
@@ -103,12 +104,13 @@ fn before_snapshot() {
     // PostgreSQL ignores a cancel request that has arrived while the session was idle.
     let was_cancelled = postgres::is_cancelled();
     let is_yielding = Cell::new(false);
+    let search = shared().map_or(0, Rounds::next_search);
     let is_over = || {
         // The replay may itself be waiting for this process, as for `DROP DATABASE`.
         postgres::set_waiting(true);
         postgres::check_for_interrupts();
         // It may also be waiting for this transaction, which must then be allowed to finish.
-        is_yielding.set(postgres::has_snapshot() && blocks_replay());
+        is_yielding.set(postgres::has_snapshot() && blocks_replay(search));
         WAS_CANCELLED.store(postgres::is_cancelled() && !was_cancelled, Relaxed);
         is_yielding.get() || WAS_CANCELLED.load(Relaxed)
     };

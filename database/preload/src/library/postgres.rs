@@ -56,6 +56,7 @@ symbols! {
     first_snapshot_set = c"FirstSnapshotSet": *const bool,
     active_snapshot_set = c"ActiveSnapshotSet": extern "C" fn() -> bool,
     is_aborted = c"IsAbortedTransactionBlockState": extern "C" fn() -> bool,
+    delays_recovery = c"HoldingBufferPinThatDelaysRecovery": extern "C" fn() -> bool,
     query_hook = c"ExecutorStart_hook": *mut Option<StartQuery>,
     standard_query = c"standard_ExecutorStart": StartQuery,
     utility_hook = c"ProcessUtility_hook": *mut Option<RunUtility>,
@@ -174,6 +175,11 @@ pub(crate) fn has_snapshot() -> bool {
 /// Returns whether each statement of the transaction takes its own snapshot.
 pub(crate) fn is_read_committed() -> bool {
     read(isolation()) <= READ_COMMITTED
+}
+
+/// Returns whether the replay waits to clean a page that this process, with a cursor, has pinned.
+pub(crate) fn pins_awaited_buffer() -> bool {
+    delays_recovery()()
 }
 
 pub(crate) fn is_wal_sender() -> bool {
