@@ -58,7 +58,7 @@ fn reads() -> Reads {
     }
 }
 
-/// Returns whether the replay waits for a page of this session, or by `search` for one of its locks.
+/// Returns whether the replay waits for a page of this session, or by `search` for a lock of it.
 fn blocks_replay(search: u32) -> bool {
     postgres::pins_awaited_buffer()
         || shared().is_some_and(|words| words.is_blocker(system::getpid(), search))
