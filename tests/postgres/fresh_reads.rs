@@ -91,6 +91,7 @@ fn a_read_sees_every_commit_or_fails() {
     let up = start("pg-fresh", 2);
     no_request_gets_old_rows(&up);
     a_transaction_that_follows_another_in_one_request_is_fresh(&up);
+    a_change_to_fresh_applies_at_once(&up);
     a_waiting_session_can_be_interrupted(&up);
     each_statement_is_fresh_unless_its_transaction_blocks_the_replay(&up);
     only_the_cursor_that_a_vacuum_waits_for_continues(&up);
@@ -157,6 +158,35 @@ fn a_transaction_that_follows_another_in_one_request_is_fresh(up: &Up) {
         assert_eq!(reader.ask(COUNT), before, "its own snapshot needs no wait");
         assert_eq!(reader.ask(&format!("{end}; {COUNT}")), LATE, "{end}");
     }
+}
+
+fn a_change_to_fresh_applies_at_once(up: &Up) {
+    let home = &up.directory;
+    let reload = |change: &str, value: &str| {
+        query(home, &format!("alter system {change}"));
+        query(home, "select pg_reload_conf()");
+        let shown = || Reader::connect(up, "").ask("show quorate.reads").unwrap_or_default();
+        wait_until(change, || shown() == value);
+    };
+    let function = "counted() returns bigint language sql set quorate.reads = fresh";
+    query(home, &format!("create function {function} as '{COUNT}'"));
+    reload("set quorate.reads = 'eventual'", "eventual");
+    let mut idle = Reader::connect(up, IMPATIENT);
+    let mut reader = Reader::connect(up, &format!("{EVENTUAL} {IMPATIENT}"));
+    reload("reset all", "");
+    let before = Reader::connect(up, "").ask(COUNT);
+    let _stopped = StoppedReplay::new(up);
+    insert(home).unwrap();
+    assert_eq!(idle.ask(COUNT), LATE);
+    assert_eq!(reader.ask(COUNT), before);
+    let change = "select set_config('quorate.reads', 'fresh', true)";
+    assert_eq!(reader.ask(&format!("{change}; {COUNT}")), LATE);
+    let refused = Err(SqlState::ACTIVE_SQL_TRANSACTION);
+    assert_eq!(reader.ask("select counted()"), refused);
+    let repeatable = format!("begin isolation level repeatable read; {change}");
+    assert_eq!(reader.ask(&format!("{repeatable}; {COUNT}")), refused);
+    reader.ask(&format!("rollback; {repeatable}")).unwrap();
+    assert!(reader.ask(COUNT).is_ok(), "a transaction keeps its snapshot");
 }
 
 fn a_waiting_session_can_be_interrupted(up: &Up) {

@@ -13,8 +13,8 @@ use super::postgres;
 use super::rounds::{self, READER_SESSION, REMOTE_REPLICA, REPLICA, Reads, Rounds};
 use super::system::{self, Descriptor};
 
-/// How long a login waits, for a new role or database. Its settings are not known yet.
-const LOGIN_WAIT: Duration = Duration::from_millis(250);
+/// How long a session waits whose settings are not known yet: at its login, and before a reload.
+const UNCERTAIN_WAIT: Duration = Duration::from_millis(250);
 
 /// How often a waiting session looks for an interrupt whose signal has come just before its sleep.
 const INTERRUPT_POLL: Duration = Duration::from_millis(100);
@@ -26,6 +26,9 @@ static IS_OWED: AtomicBool = AtomicBool::new(false);
 
 /// Whether the current snapshot was taken without its round.
 static IS_STALE: AtomicBool = AtomicBool::new(false);
+
+/// Whether this request has not waited, because the session's reads were eventual.
+static HAS_SKIPPED: AtomicBool = AtomicBool::new(false);
 
 /// Whether a cancel request has ended the last wait.
 static WAS_CANCELLED: AtomicBool = AtomicBool::new(false);
@@ -72,22 +75,28 @@ pub(crate) fn applies() -> bool {
 /// Runs in a new backend, before PostgreSQL's own code.
 pub(crate) fn await_login() {
     if role() == Some(REPLICA) {
-        await_round(LOGIN_WAIT, || false);
+        await_round(UNCERTAIN_WAIT, || false);
     }
 }
 
 /// Runs after input has been read from the client, and before PostgreSQL sees it.
 pub(crate) fn after_input() {
     IS_OWED.store(true, Relaxed);
+    HAS_SKIPPED.store(false, Relaxed);
     if !postgres::has_snapshot() || postgres::is_read_committed() {
-        before_snapshot();
+        let may_change = postgres::is_reload_pending() && role() != Some(REMOTE_REPLICA);
+        before_snapshot(match reads() {
+            Reads::Eventual if may_change => Reads::Fresh(UNCERTAIN_WAIT),
+            reads => reads,
+        });
     }
 }
 
 /// Runs at the end of a statement. The input that has been read may continue with a transaction.
 pub(crate) fn after_statement() {
-    if IS_OWED.load(Relaxed) && !postgres::has_snapshot() {
-        before_snapshot();
+    let may_catch_up = HAS_SKIPPED.load(Relaxed) && postgres::is_read_committed();
+    if IS_OWED.load(Relaxed) && (!postgres::has_snapshot() || may_catch_up) {
+        before_snapshot(reads());
     }
 }
 
@@ -96,8 +105,8 @@ pub(crate) fn after_transaction() {
     HAS_TIMED_OUT.store(false, Relaxed);
 }
 
-fn before_snapshot() {
-    let reads = reads();
+fn before_snapshot(reads: Reads) {
+    HAS_SKIPPED.store(reads == Reads::Eventual, Relaxed);
     // An interrupt may end the wait with an error.
     let was_stale = IS_STALE.swap(reads != Reads::Eventual, Relaxed);
     let Reads::Fresh(timeout) = reads else { return };
@@ -132,8 +141,12 @@ fn before_snapshot() {
 
 /// Returns the session's settings, if they forbid it to read now.
 pub(crate) fn refusal() -> Option<Reads> {
-    let reads = IS_STALE.load(Relaxed).then(reads);
+    let reads = (IS_STALE.load(Relaxed) || has_skipped()).then(reads);
     reads.filter(|reads| *reads != Reads::Eventual)
+}
+
+pub(crate) fn has_skipped() -> bool {
+    HAS_SKIPPED.load(Relaxed)
 }
 
 pub(crate) fn was_cancelled() -> bool {

@@ -68,6 +68,7 @@ symbols! {
     am_walsender = c"am_walsender": *const bool,
     interrupt_pending = c"InterruptPending": *const c_int,
     cancel_pending = c"QueryCancelPending": *const c_int,
+    reload_pending = c"ConfigReloadPending": *const c_int,
     process_interrupts = c"ProcessInterrupts": extern "C" fn(),
     reading_message = c"pq_is_reading_msg": extern "C" fn() -> bool,
     in_recovery = c"RecoveryInProgress": extern "C" fn() -> bool,
@@ -193,6 +194,11 @@ pub(crate) fn is_reading_message() -> bool {
 
 pub(crate) fn is_cancelled() -> bool {
     read(cancel_pending()) != 0
+}
+
+/// Returns whether the configuration is read again before the next request runs.
+pub(crate) fn is_reload_pending() -> bool {
+    read(reload_pending()) != 0
 }
 
 /// `CHECK_FOR_INTERRUPTS`. It may not return, so no caller may hold a value with a destructor.

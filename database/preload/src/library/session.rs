@@ -29,6 +29,12 @@ const LATE: Refusal = (
 
 const CANCELLED: Refusal = (b"57014", c"canceling statement due to user request", "");
 
+const CHANGED: Refusal = (
+    b"25001",
+    c"cannot change quorate.reads to 'fresh' after the snapshot has been taken",
+    "Set it before the transaction's first query.",
+);
+
 const UNAVAILABLE: Refusal = (
     b"0A000",
     c"a replica in a secondary region cannot serve fresh reads",
@@ -151,6 +157,7 @@ fn refusal() -> Option<Refusal> {
         Reads::Invalid(name) if name == READS => INVALID_READS,
         Reads::Invalid(_) => INVALID_TIMEOUT,
         Reads::Unavailable => UNAVAILABLE,
+        _ if freshness::has_skipped() => CHANGED,
         _ if freshness::was_cancelled() => CANCELLED,
         Reads::Fresh(_) | Reads::Eventual => LATE,
     })
