@@ -5,7 +5,7 @@ use crate::support::read_file;
 
 /// The tiers of ignored tests, each with the script and the line that run all of it.
 const TIERS: [(&str, &str, &str); 3] = [
-    ("system", ".ci/run", r#"stage "system tests" .ci/tier system"#),
+    ("system", ".ci/long", r#"own_tests=tests attempt "system tests" .ci/tier system"#),
     ("long", ".ci/long", r#"attempt_modules "" "" long"#),
     ("timed", ".ci/benchmarks", r#"stage "timed tests" .ci/tier timed"#),
 ];
