@@ -500,6 +500,7 @@ fn commands_name_the_members_that_their_configuration_lacks() {
 
 /// They have not heard that they are retired, and lack all later commits.
 #[test]
+#[ignore = "system: waits for two rebuilds"]
 fn retired_disks_are_not_the_survivors_of_a_second_rebuild() {
     let mut deployment = Deployment::new("operations-retired", 5);
     deployment.start_all();

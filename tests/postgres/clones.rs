@@ -41,7 +41,7 @@ fn a_clone_is_an_independent_snapshot() {
     kill_primary(&clone);
     query(&into, "insert into rows values(0, 'of the clone')");
     // After this event the source may be stopped. Other events concern the killed process.
-    while clone.next_event()["event"] != "whole" {}
+    clone.wait_until_copied();
     assert!(status(&into)["copied"].is_null());
     assert_eq!(query(&home, "select count(*) from rows"), "100");
     // A clone finishes copying before it stops, because the source may later discard its pages.

@@ -165,7 +165,7 @@ fn a_change_to_fresh_applies_at_once(up: &Up) {
     let reload = |change: &str, value: &str| {
         query(home, &format!("alter system {change}"));
         query(home, "select pg_reload_conf()");
-        let shown = || Reader::connect(up, "").ask("show quorate.reads").unwrap_or_default();
+        let shown = || Reader::connect(up, "").ask("show quorate.reads").unwrap();
         wait_until(change, || shown() == value);
     };
     let function = "counted() returns bigint language sql set quorate.reads = fresh";
@@ -173,7 +173,7 @@ fn a_change_to_fresh_applies_at_once(up: &Up) {
     reload("set quorate.reads = 'eventual'", "eventual");
     let mut idle = Reader::connect(up, IMPATIENT);
     let mut reader = Reader::connect(up, &format!("{EVENTUAL} {IMPATIENT}"));
-    reload("reset all", "");
+    reload("reset all", "fresh");
     let before = Reader::connect(up, "").ask(COUNT);
     let _stopped = StoppedReplay::new(up);
     insert(home).unwrap();

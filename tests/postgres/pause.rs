@@ -144,7 +144,7 @@ fn operations_work_while_paused() {
     command.arg(home).arg(&copy);
     let clone = Up::spawn(&copy, command);
     assert_eq!(query(&copy, "select count(*) from rows"), "1");
-    while clone.next_event()["event"] != "whole" {}
+    clone.wait_until_copied();
     clone.down();
     assert_eq!(state(&up), paused);
 

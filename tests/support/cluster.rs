@@ -14,7 +14,7 @@ use quorate_volume::volume::{Volume, VolumeConfig};
 use quorate_wire::consistency::Consistency;
 use serde_json::Value;
 
-use super::{PROGRAM, Process, TIMEOUT, image, position, succeed, text, wait_until};
+use super::{PROGRAM, Process, TIMEOUT, image, position, succeed, text, wait_for_copy, wait_until};
 
 /// A running `quorate up --json`, and the events that it prints.
 pub(crate) struct Up {
@@ -90,6 +90,13 @@ impl Up {
     /// Waits for the next event after `ready`.
     pub(crate) fn next_event(&self) -> Value {
         self.events.recv_timeout(TIMEOUT).unwrap()
+    }
+
+    /// Waits for the event of a clone that is fully copied. The copy has background priority.
+    pub(crate) fn wait_until_copied(&self) {
+        wait_for_copy("the clone is fully copied", || {
+            self.events.try_iter().any(|event| event["event"] == "whole")
+        });
     }
 
     pub(crate) fn status(&self) -> Value {
