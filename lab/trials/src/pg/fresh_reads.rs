@@ -90,7 +90,7 @@ impl FreshReadBenchmark {
     pub fn run(self, site: &Site, observe: Observer<'_>) -> Result {
         children::stop_on_signal()?;
         let (programs, home) = (Programs::find()?, scratch::create(&stock_home())?);
-        self.quorate(&Machines::start(site, home.path(), &programs)?, observe)?;
+        Machines::with(site, home.path(), &programs, |machines| self.quorate(machines, observe))?;
         self.stock(&programs, &home.path().join("stock"), observe)
     }
 

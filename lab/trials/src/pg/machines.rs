@@ -62,7 +62,25 @@ pub(super) struct Machines {
 }
 
 impl Machines {
-    /// Starts a new cluster, with its mounts and sockets under `runtime`.
+    /// Runs `trial` on a new cluster, with its mounts and sockets under `runtime`. After a failure,
+    /// the cluster's directory stays for its logs.
+    pub(super) fn with(
+        site: &Site,
+        runtime: &Path,
+        programs: &Programs,
+        trial: impl FnOnce(&Self) -> Result,
+    ) -> Result {
+        let mut machines = Self::start(site, runtime, programs)?;
+        trial(&machines).or_else(|error| {
+            children::check_interrupt()?;
+            machines.directory.disable_cleanup(true);
+            let directory = site.directory.display();
+            Err(format!("{error}\nThe logs are in {directory}. Remove it before the next run")
+                .into())
+        })
+    }
+
+    /// Starts a new cluster, which is removed in any case.
     pub(super) fn start(site: &Site, runtime: &Path, programs: &Programs) -> Result<Self> {
         let directory = scratch::create(&site.directory)?;
         let (home, executable) = (site.directory.canonicalize()?, site.executable.clone());

@@ -105,21 +105,27 @@ impl ReplicaBenchmark {
     pub fn run(self, site: &Site, mut observe: impl FnMut(&ReplicaResult) -> Result) -> Result {
         children::stop_on_signal()?;
         let (programs, home) = (Programs::find()?, scratch::create(&stock_home())?);
-        let machines = Machines::start(site, home.path(), &programs)?;
+        Machines::with(site, home.path(), &programs, |own| self.quorate(own, &mut observe))?;
+        observe(&self.stock_lag(&programs, &home.path().join("stock"))?)
+    }
+
+    fn quorate(
+        self,
+        machines: &Machines,
+        mut observe: impl FnMut(&ReplicaResult) -> Result,
+    ) -> Result {
         let primary = &machines.primary;
         for scale in [1, self.scale] {
             initialize(primary, scale)?;
-            observe(&self.starts(&machines, 0.0)?)?;
+            observe(&self.starts(machines, 0.0)?)?;
         }
         let max = self.max_rate(primary)?;
-        observe(&self.starts(&machines, max / 2.0)?)?;
+        observe(&self.starts(machines, max / 2.0)?)?;
         let [other, ..] = machines.all()?;
         let replica = machines.add_replica(other)?;
         observe(&self.lag("quorate", [primary, &replica], max / 2.0)?)?;
         machines.remove_replicas()?;
-        observe(&self.cpu(&machines, max * CPU_LOAD)?)?;
-        drop(machines);
-        observe(&self.stock_lag(&programs, &home.path().join("stock"))?)
+        observe(&self.cpu(machines, max * CPU_LOAD)?)
     }
 
     /// Returns the arguments of `pgbench` for one turn.
