@@ -10,9 +10,11 @@ use quorate_postgres::temporary;
 use quorate_volume::config_file::{MountFile, WriterFile};
 use serde_json::Value;
 
-use crate::support::cluster::Up;
+use crate::support::cluster::{Up, has_standby};
 use crate::support::http::get;
-use crate::support::postgres::{active_writer, query, query_replica, status};
+use crate::support::postgres::{
+    active_writer, kill_primary, preload_and_remove, query, query_replica, status,
+};
 use crate::support::{Process, directory, free_port, require, signal, succeed, text, wait_until};
 
 const PRIMARY_UP: &str = "quorate_postgres_primary_up";
@@ -121,7 +123,8 @@ fn a_primary_that_hangs_or_fails_at_start_is_reported() {
     let up = Up::start_as(&directory("health-start"), &["--postgres"]);
     let (home, page) = (up.directory.clone(), up.page());
     wait_healthy(&page);
-    query(&home, "alter system set shared_preload_libraries = 'private_name'");
+    preload_and_remove(&home, "private_name");
+    wait_until("a standby is ready", || has_standby(&up));
     // The next server blocks on this pipe while it reads its configuration.
     let pipe = std::env::temp_dir().join(format!("quorate-pipe-{}", std::process::id()));
     assert!(Command::new("mkfifo").args(["-m", "666"]).arg(&pipe).status().unwrap().success());
@@ -130,7 +133,7 @@ fn a_primary_that_hangs_or_fails_at_start_is_reported() {
     writeln!(configuration, "include_if_exists '{}'", pipe.display()).unwrap();
     drop(configuration);
     let epoch = metric(&page, "quorate_writer_epoch");
-    let _switch = Process::start(&["pg", "switch", "--dir", text(&home)]);
+    kill_primary(&up);
     wait_until("the volume is reopened", || metric(&page, "quorate_writer_epoch") > epoch);
     wait_outage(&page, "starting");
 
@@ -273,7 +276,8 @@ fn a_primary_on_another_machine_is_probed_without_a_password() {
     let log = fs::read_to_string(config.with_file_name("postgres.log")).unwrap();
     assert!(!log.contains("FATAL") && !log.contains("client"), "{log}");
 
-    let path = run.join("files").join("data").join("postgresql.conf");
+    // No kept configuration replaces this file.
+    let path = run.join("files").join("quorate.conf");
     let mut configuration = fs::OpenOptions::new().append(true).open(path).unwrap();
     writeln!(configuration, "shared_preload_libraries = 'missing'").unwrap();
     drop(configuration);

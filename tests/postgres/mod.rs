@@ -4,6 +4,7 @@ mod administration;
 mod backup;
 mod benchmark;
 mod clones;
+mod configuration;
 mod direct;
 mod fresh_reads;
 mod handoff;

@@ -12,7 +12,7 @@ use quorate_spec::regions::RegionReport;
 use serde_json::Value;
 
 use super::cluster::Up;
-use super::{PROGRAM, free_port, run, signal, text, wait_until};
+use super::{PROGRAM, free_port, run, signal, succeed, text, wait_until};
 
 /// Returns the port flags for a cluster that restarts, and must then find its ports free.
 pub(crate) fn reserved_ports() -> [String; 2] {
@@ -132,6 +132,18 @@ pub(crate) fn client(up: &Up, name: &str) -> Command {
     command.env("PGPORT", up.file().postgres.unwrap().port().to_string());
     command.stdout(Stdio::piped()).stderr(Stdio::piped());
     command
+}
+
+/// Restarts the primary with a preloaded library called `name`, and then removes that. No kept
+/// configuration lets the next server start.
+pub(crate) fn preload_and_remove(home: &Path, name: &str) {
+    let libraries = query(home, "select setting from pg_config where name = 'PKGLIBDIR'");
+    let directory = tempfile::tempdir().unwrap();
+    fs::set_permissions(directory.path(), PermissionsExt::from_mode(0o755)).unwrap();
+    let library = directory.path().join(name);
+    symlink(Path::new(&libraries).join("auto_explain.so"), &library).unwrap();
+    query(home, &format!("alter system set shared_preload_libraries = '{}'", text(&library)));
+    succeed(&["pg", "switch", "--dir", text(home)]);
 }
 
 /// Makes a cluster's servers appear to load another version of ICU. They report the first word of

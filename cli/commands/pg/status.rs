@@ -88,6 +88,12 @@ impl PgStatus {
         for (writer, problem) in &status.problems {
             writeln!(out, "start-up error on `{writer}`: {problem}")?;
         }
+        if let Some(error) = &status.configuration.error {
+            writeln!(out, "configuration error: {error}")?;
+        }
+        if let Some(fallback) = &status.configuration.fallback {
+            writeln!(out, "{fallback}")?;
+        }
         if let Some(copied) = status.copied {
             writeln!(
                 out,

@@ -26,15 +26,11 @@ pub fn parse_value(text: &str) -> Result<String, String> {
     Ok(text.to_string())
 }
 
-/// Checks that PostgreSQL accepts `setting` and `value`. Otherwise the next start would fail.
-fn check(programs: &Programs, setting: &str, value: Option<&str>) -> Result<()> {
-    if value.is_none() && setting.contains('.') {
-        // The settings of an extension are unknown until a server loads it.
-        return Ok(());
-    }
+/// Checks that PostgreSQL accepts `value` for `setting`. Otherwise the next start would fail.
+fn check(programs: &Programs, setting: &str, value: &str) -> Result<()> {
     let mut postgres = programs.command("postgres");
     postgres.args(["-D", "/", "-c", "config_file=/dev/null", "-C", setting]);
-    postgres.args(value.map(|value| format!("-c{setting}={value}")));
+    postgres.arg(format!("-c{setting}={value}"));
     let output = postgres.stdin(Stdio::null()).output()?;
     if output.status.success() {
         return Ok(());
@@ -82,7 +78,10 @@ pub fn reset(
     let (setting, value) = (parse_name(setting)?, value.map(parse_value).transpose()?);
     database::running(dir)?;
     let last = dir.reports().last_server().map(|server| Programs::of_server(&server.report));
-    check(&last.unwrap_or_else(Programs::find)?, &setting, value.as_deref())?;
+    // A name that PostgreSQL does not know may be the very line to remove.
+    if let Some(value) = &value {
+        check(&last.unwrap_or_else(Programs::find)?, &setting, value)?;
+    }
     let primary = dir.reports().primary();
     let _hold = primary.as_ref().map(|primary| database::hold(dir, primary)).transpose()?;
     if let Some(primary) = &primary

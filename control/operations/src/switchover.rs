@@ -5,14 +5,16 @@ use std::thread;
 use std::time::Duration;
 
 use quorate_fs::timeouts;
+use quorate_instance::resets::pending;
 use quorate_postgres::shutdown::ShutdownWatch;
-use quorate_postgres::{PostgresError, ServerAddress, internal_role};
+use quorate_postgres::{PostgresError, ServerAddress, configuration, internal_role};
 use quorate_runtime::clock::{Clock, Timestamp};
 use quorate_runtime::stall::StallTimer;
 use quorate_spec::database::{self, START_TIMEOUT};
 use quorate_spec::fault::Fault;
 use quorate_spec::locate::ClusterDir;
 use quorate_spec::poll::{IDLE_INTERVAL, Notify, notify_if_slow, poll_until};
+use quorate_spec::regions::RegionRole;
 use quorate_spec::reports::Primary;
 use quorate_spec::{Result, bail, fault, process_work, waiting};
 use quorate_status::check_openings_left;
@@ -71,6 +73,7 @@ pub fn run(
     let from = primary.writer.clone();
     let pid = writer_pid(&file, &from)?;
     let _hold = database::hold(dir, &primary)?;
+    check_configuration(dir, &primary)?;
     check_standby(&file, notify)?;
     prepare_shutdown(dir, &file, &primary, drain, notify)?;
     let current = dir.reports().primary_with_epoch().filter(|(_, writer)| *writer == from);
@@ -99,7 +102,7 @@ pub fn run(
     waiting::for_primary(dir, notify, is_over).map_err(
         |stalled| fault!(Timeout, "no new primary has started: {stalled}"; "see `quorate status`"),
     )?;
-    let (_, to) = next().ok_or_else(|| match problem() {
+    let (epoch, to) = next().ok_or_else(|| match problem() {
         Some((writer, why)) => fault!(Failed, "PostgreSQL does not start on `{writer}`: {why}"),
         None if dir.is_stopped() => {
             fault!(Stopped, "the cluster was stopped: `{}` starts it", dir.command("up"))
@@ -107,6 +110,11 @@ pub fn run(
         None => fault!(Timeout, "no new primary has started yet: see `quorate status`"),
     })?;
     let downtime_seconds = clock.now().since(Timestamp::default()).as_secs_f64();
+    let report = dir.reports().last_server().map(|server| server.report).unwrap_or_default();
+    if let Some(fallback) = report.configuration.fallback.as_ref().filter(|own| own.epoch == epoch)
+    {
+        bail!(Failed, "the primary has moved to `{to}`, but {fallback}");
+    }
     Ok(Switchover { from, to, downtime_seconds, replica: None })
 }
 
@@ -114,6 +122,19 @@ fn writer_pid(file: &ClusterFile, name: &str) -> Result<Pid> {
     let pid = file.writers().find(|writer| writer.name == name).and_then(|writer| writer.pid);
     let pid = pid.and_then(|pid| Pid::from_raw(pid.cast_signed()));
     pid.ok_or_else(|| fault!(Unavailable, "the pid of the active writer is unknown"))
+}
+
+/// Fails unless the next server starts with the files of the `primary`.
+fn check_configuration(dir: &ClusterDir, primary: &Primary) -> Result<()> {
+    let is_remote = dir.reports().region().is_some_and(|own| own.role != RegionRole::Primary);
+    if is_remote || primary.server.report.is_importing() {
+        return Ok(());
+    }
+    if let Some(cause) = configuration::start_failure(&primary.server, &pending(&dir.directory))? {
+        bail!(Refused, "PostgreSQL would not start again, so the primary is unchanged: {cause}";
+            "correct the file, or remove the setting with `{}`", dir.command("pg reset NAME"));
+    }
+    Ok(())
 }
 
 /// Fails unless a standby writer can take over.

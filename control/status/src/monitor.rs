@@ -171,6 +171,7 @@ impl Monitor {
             let last = reports.last_server().map(|server| server.report).unwrap_or_default();
             server_warnings.splice(..0, reports.findings.warnings.iter().cloned());
             server_warnings.extend(last.order_warning.clone());
+            server_warnings.extend(last.configuration.warning().map(Into::into));
             server_warnings.extend(last.notice.iter().map(ToString::to_string));
             status.region = reports.region().filter(|_| status.writer.up);
         }

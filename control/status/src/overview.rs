@@ -21,6 +21,9 @@ use crate::openings;
 /// How many finished operations are shown.
 const OPERATIONS_MAX: usize = 3;
 
+/// The advice if there is no better one.
+const SEE_LOGS: &str = "If this lasts, see `quorate logs`";
+
 /// The top of every status. It is served without authentication, so it quotes no log or request.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 #[serde(default)]
@@ -51,6 +54,8 @@ pub struct Overview {
     pub backup: Option<String>,
     /// The state of the backtrack history, if it stands in for a backup.
     pub history: Option<String>,
+    /// The settings that change with the next start of the primary.
+    pub pending_restart: Vec<String>,
     /// The running and the last operations, newest first.
     pub operations: Vec<OperationSummary>,
 }
@@ -112,7 +117,12 @@ impl Overview {
         let reports = dir.reports();
         let history = self.history.take().into_iter().chain(reports.findings.history.clone());
         self.history = history.reduce(|state, place| format!("{state}, {place}"));
-        self.postgres_version = reports.last_server().and_then(|server| server.report.major());
+        let primary = reports.last_server().map(|server| server.report).unwrap_or_default();
+        self.postgres_version = primary.major();
+        self.pending_restart.clone_from(&primary.configuration.pending_restart);
+        if primary.configuration.warning().is_some() && self.advice.as_deref() == Some(SEE_LOGS) {
+            self.advice = Some("`quorate pg status` shows the cause".into());
+        }
         self.backup.get_or_insert_with(|| match started_backup::load(&dir.directory) {
             Some(backup) => format!("not running ({})", backup.url),
             None => "none is configured".into(),
@@ -158,12 +168,14 @@ impl Overview {
             self.free_bytes_per_node.map(|bytes| format!("{} free per node", units::size(bytes))),
         ]);
         let operations = join(self.operations.iter().map(|one| Some(one.to_string())).collect());
+        let pending = join(self.pending_restart.iter().cloned().map(Some).collect());
         let facts = [
             ("Version", version),
             ("Connect", self.connection.clone()),
             ("Disk", disk),
             ("Backup", self.backup.clone()),
             ("History", self.history.clone()),
+            ("Pending", pending.map(|names| format!("a restart, for {names}"))),
             ("Operations", operations),
         ];
         facts.into_iter().filter_map(|(label, text)| Some((label, text?))).collect()
@@ -233,7 +245,7 @@ fn advice(status: &ClusterStatus) -> String {
             false => "`quorate pg status` shows the cause".into(),
         }
     } else {
-        "If this lasts, see `quorate logs`".into()
+        SEE_LOGS.into()
     }
 }
 

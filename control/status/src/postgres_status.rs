@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
+use quorate_postgres::configuration::ConfigurationReport;
 use quorate_postgres::instance::InstanceStatus;
 use quorate_postgres::pause::PauseState;
 use quorate_runtime::hosts;
@@ -42,6 +43,9 @@ pub struct PostgresStatus {
     pub takes_writes: bool,
     /// Start-up errors, by writer process.
     pub problems: BTreeMap<String, String>,
+    /// The state of PostgreSQL's configuration files.
+    #[serde(default)]
+    pub configuration: ConfigurationReport,
     /// The percentage of an incomplete clone that is copied.
     pub copied: Option<u64>,
     /// Why a restore cannot read its backup, if so.
@@ -238,6 +242,9 @@ impl PostgresStatus {
             overview,
             archive_verified: known.verified.map(WallTime),
             archive_warnings: known.warnings,
+            configuration: reports
+                .last_server()
+                .map_or_default(|own| own.report.configuration.clone()),
         })
     }
 }

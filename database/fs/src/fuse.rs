@@ -411,8 +411,11 @@ impl<P: Pages> Filesystem for Mounted<P> {
         self.entry(reply, self.told(request.pid(), linked));
     }
 
-    fn open(&self, _: &Request, inode: INodeNo, _: OpenFlags, _: bool, reply: ReplyOpen) {
-        reply.opened(FileHandle(0), self.open_mode(page(inode)));
+    fn open(&self, request: &Request, inode: INodeNo, _: OpenFlags, _: bool, reply: ReplyOpen) {
+        match self.files.admit(|gate| gate.before_open(&self.files, page(inode), request.pid())) {
+            Ok(()) => reply.opened(FileHandle(0), self.open_mode(page(inode))),
+            Err(error) => reply.error(errno(error)),
+        }
     }
 
     fn read(

@@ -5,6 +5,7 @@ use std::{fs, io};
 
 use quorate_fs::mounting;
 
+use crate::configuration::trial;
 use crate::{
     CONTROL_SOCKET, REGION_SOCKET, datadir, direct, fail_stop, handoff, import, instance, pause,
     replica, shutdown, temporary, watchdog,
@@ -34,6 +35,8 @@ pub fn tidy(files: &Path) {
             };
             if name.is_some_and(|name| own_files().any(|own| name == own)) {
                 let _ = fs::remove_file(path);
+            } else if entry.file_name().to_string_lossy().starts_with(trial::PREFIX) {
+                let _ = fs::remove_dir_all(path);
             }
         }
         // The last server also removes the volume's runtime directory.

@@ -9,6 +9,7 @@ pub mod activity;
 pub mod amcheck;
 pub mod cgroup;
 mod cleanup;
+pub mod configuration;
 mod control;
 mod datadir;
 mod defaults;

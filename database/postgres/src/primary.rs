@@ -1,5 +1,6 @@
 //! Starts a primary: recovery, promotion, and opening it to clients.
 
+use std::cell::RefCell;
 use std::sync::Arc;
 use std::thread;
 
@@ -9,6 +10,9 @@ use quorate_fs::pages::Pages;
 use quorate_runtime::clock::{Clock, Timestamp};
 use rustix::process::Signal;
 
+use crate::configuration::fallback::Site;
+use crate::configuration::files::Parts;
+use crate::configuration::keeper::Keeper;
 use crate::control::ControlFile;
 use crate::full_pages::{self, BaseBackupGate};
 use crate::guard::RecoveryGuard;
@@ -199,6 +203,9 @@ impl Server {
                 Some(DatabaseIdentity { major: programs.major(), system, import_role });
             report.programs = programs.directory().display().to_string();
         });
+        let site = Site { programs, places, storage: &**files };
+        let site = (launch.access.is_some() && standby.is_none()).then_some(site);
+        site.map(|site| site.prepare(launch.epoch)).transpose()?;
         if datadir::has_standard_pages(&**files) {
             files.expect_standard_pages();
         }
@@ -212,7 +219,8 @@ impl Server {
         };
         let (storage, begin_recovery) = (&**files, &begin_recovery);
         let offline = Offline { programs, places, data, storage, begin_recovery, is_over };
-        let startup = Startup { offline: &offline, files, launch };
+        let startup =
+            Startup { offline: &offline, files, launch, site, loaded: RefCell::default() };
         let versions = SortVersions::installed(programs);
         places.reporter.update(|report| report.versions = Some(versions.clone()));
         text_order::prepare(programs, places, storage, &versions)?;
@@ -237,7 +245,7 @@ impl Server {
         full_pages::prepare(&offline)?;
         internal_role::admit(&offline)?;
         timelines::prune(&offline);
-        let server = startup.recover()?;
+        let server = startup.recover_or_fall_back().map_err(|failure| failure.error)?;
         timelines::finish(&offline)?;
         // One that did not stop the server was a prefetch's.
         files.take_fault();
@@ -252,10 +260,25 @@ struct Startup<'a, P: Pages> {
     offline: &'a Offline<'a>,
     files: &'a Arc<Files<P>>,
     launch: &'a Launch,
+    /// `None` if the configuration is not kept.
+    site: Option<Site<'a>>,
+    /// The configuration when the last server was spawned.
+    loaded: RefCell<Parts>,
 }
 
 impl<P: Pages> Startup<'_, P> {
-    fn recover(&self) -> Result<Server, PostgresError> {
+    fn recover_or_fall_back(&self) -> Result<Server, StartFailure> {
+        let Some(site) = self.site else { return self.recover() };
+        let blame = |failure: &StartFailure| {
+            failure.words().filter(|_| !(self.offline.is_over)()).map(Into::into)
+        };
+        let mut server = site.start(self.launch.epoch, || self.recover(), blame)?;
+        let loaded = self.loaded.take();
+        server.keeper = Some(Keeper::start(site.programs, &server, self.files, loaded)?);
+        Ok(server)
+    }
+
+    fn recover(&self) -> Result<Server, StartFailure> {
         let Offline { programs, data, storage, begin_recovery, is_over, .. } = self.offline;
         if !ControlFile::read(*storage)?.is_shut_down() {
             let _guard = begin_recovery()?;
@@ -266,8 +289,8 @@ impl<P: Pages> Startup<'_, P> {
                 // A standby cannot replay WAL written with `wal_level = minimal`. Between an
                 // earlier promotion and its first checkpoint, it also fails on dropped pages, and
                 // since version 16 on a logical slot.
-                Err((PostgresError::Failed { .. }, Cause::Server)) if !is_over() => {}
-                outcome => return outcome.map_err(|(error, _)| error),
+                Err(failure) if failure.words().is_some() && !is_over() => {}
+                outcome => return outcome,
             }
             timelines::require_new(self.offline)?;
         }
@@ -277,7 +300,7 @@ impl<P: Pages> Startup<'_, P> {
         }
         // Interrupting this start would be a crash, which empties unlogged tables. It is short, and
         // the caller then shuts the server down cleanly.
-        self.run(settings, &|| storage.failure().is_some()).map_err(|(error, _)| error)
+        self.run(settings, &|| storage.failure().is_some())
     }
 
     /// Starts the standby of an import with `settings`, and waits until it accepts reads.
@@ -307,7 +330,7 @@ impl<P: Pages> Startup<'_, P> {
         &self,
         settings: Vec<String>,
         is_over: &dyn Fn() -> bool,
-    ) -> Result<Server, (PostgresError, Cause)> {
+    ) -> Result<Server, StartFailure> {
         let Offline { programs, places, .. } = self.offline;
         let Launch { epoch, port, .. } = *self.launch;
         let access = self.launch.access.as_ref();
@@ -315,20 +338,36 @@ impl<P: Pages> Startup<'_, P> {
         let spawn = Spawn { role: Role::Primary, epoch, port, access, settings, has_size };
         let started = Server::spawn(programs, places, self.files, spawn).map(|mut server| {
             self.files.keep_temporary_in(&server.temporary_tables());
+            self.loaded.replace(self.site.map_or_default(Site::current));
             (wait_ready(&mut server, self.offline, is_over), server)
         });
         match started {
             Ok((Ok(()), server)) => Ok(server),
-            Ok((Err(error), server)) if server.has_fault() => Err((error, Cause::Storage)),
-            Ok((Err(error), _)) | Err(error) => Err((error, Cause::Server)),
+            Ok((Err(error), server)) => Err(StartFailure { error, has_fault: server.has_fault() }),
+            Err(error) => Err(error.into()),
         }
     }
 }
 
-/// What made a start fail.
-enum Cause {
-    Server,
-    Storage,
+/// Why a start failed.
+struct StartFailure {
+    error: PostgresError,
+    /// Whether the server was stopped for a storage fault.
+    has_fault: bool,
+}
+
+impl StartFailure {
+    /// Returns the server's last log lines, if it has exited of its own accord.
+    fn words(&self) -> Option<&str> {
+        let PostgresError::Failed { words, .. } = &self.error else { return None };
+        (!self.has_fault).then_some(words)
+    }
+}
+
+impl From<PostgresError> for StartFailure {
+    fn from(error: PostgresError) -> Self {
+        Self { error, has_fault: false }
+    }
 }
 
 /// Waits until the server accepts writes, and asks a standby to promote at the end of its WAL.

@@ -283,8 +283,13 @@ impl ReadReplica {
         let _ = FileAccess::OWN.remove(&[&data.join(PROCESS)]);
         replication_settings::remove_slots(programs, &data)?;
         let _prefetching = prefetch::start(programs.major(), files);
-        let own = (&*places.files, &**files as &dyn Storage);
-        let loaded = startup_settings::withhold_pending(programs, own, &leader.address(), is_over)?;
+        let storage = Arc::<Files<P>>::downgrade(files);
+        let mount = places.files.clone();
+        let own = ReplicaFiles { programs: programs.clone(), mount, storage, system };
+        own.take_loaded_rules()?;
+        let volume = (&*places.files, &**files as &dyn Storage);
+        let loaded =
+            startup_settings::withhold_pending(programs, volume, &leader.address(), is_over)?;
         put(programs, &data.join(STANDBY), "")?;
         let _memory = options.memory.clone();
         let memory = _memory.as_ref().map(|it| MemorySettings::new(options.size, it.buffers_mib()));
@@ -325,8 +330,6 @@ impl ReadReplica {
         })?;
         Waiting::Replay.publish(reporter);
         let loaded = loaded.of_replica(&places.address(), is_over)?;
-        let storage = Arc::<Files<P>>::downgrade(files);
-        let own = ReplicaFiles { programs: programs.clone(), mount: places.files.clone(), storage };
         let primary_watch = PrimaryWatch::start(&server, &options.name, own)
             .map_err(doing("watching the primary"))?;
         let mut follower = Self {

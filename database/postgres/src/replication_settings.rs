@@ -5,6 +5,7 @@ use std::path::Path;
 use quorate_wire::config::VolumeId;
 use tokio_postgres::error::SqlState;
 
+use crate::configuration::fallback;
 use crate::file_access::FileAccess;
 use crate::storage::Storage;
 use crate::{
@@ -34,6 +35,8 @@ pub fn cut(programs: &Programs, files: &Path, volume: VolumeId) -> Result<(), Po
     let major = String::from_utf8_lossy(&version).trim().parse().unwrap_or(0);
     let newer = if major >= 17 { overrides::CLONE_SINCE_17 } else { "" };
     remove_slots(programs, &data)?;
+    // A fallback would undo the isolation.
+    fallback::forget(programs, files)?;
     let lines = [overrides::CLONE, newer, overrides::CLONE_CRON].concat();
     put(programs, &data.join(settings::OWN), &lines)?;
     put(programs, &files.join(DETACH), "")?;

@@ -9,6 +9,7 @@ use std::{fmt, fs};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
+use crate::configuration::ConfigurationReport;
 use crate::instance::InstanceStatus;
 use crate::pause::PauseState;
 use crate::replica::{Lag, Waiting};
@@ -61,6 +62,8 @@ pub struct ServerReport {
     pub replica_refusal: Option<String>,
     /// Why the primary's indexes may miss rows.
     pub order_warning: Option<String>,
+    /// The state of the primary's configuration files.
+    pub configuration: ConfigurationReport,
     /// What a migration has changed in the primary's `pg_hba.conf`.
     pub hba_changes: Vec<String>,
     /// The needs that a secondary region has received. It cannot gather them itself, because some

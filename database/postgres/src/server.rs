@@ -15,6 +15,8 @@ use quorate_preload::message::Attachment;
 use quorate_runtime::clock::{Clock, Timestamp};
 use rustix::process::{Pid, Signal};
 
+use crate::configuration::ConfigurationReport;
+use crate::configuration::keeper::Keeper;
 use crate::fail_stop::{self, StopOnFailedWriteback};
 use crate::full_pages::BaseBackupGate;
 use crate::handoff::{self, ClientAccess, Intake};
@@ -72,6 +74,8 @@ pub struct Server {
     /// Its cgroup, until the scaler takes that over.
     cgroup: Option<Cgroup>,
     pub(super) order_watch: Option<OrderWatch>,
+    /// Held by a primary that has clients.
+    pub(super) keeper: Option<Keeper>,
     /// Keeps the thread that enforces the recovery budget running.
     pub(super) budget: Option<Arc<()>>,
     _gate: Arc<StopOnFailedWriteback>,
@@ -106,6 +110,7 @@ pub(super) fn claim(
     reporter.update(|report| {
         report.instance = None;
         report.notice = None;
+        report.configuration = ConfigurationReport::default();
         report.lag = None;
     });
     reporter.join(epoch, false)
@@ -188,6 +193,7 @@ impl Server {
             no_early_promotion: None,
             base_backup_gate: None,
             order_watch: None,
+            keeper: None,
             budget: None,
             memory: None,
             scaler: None,

@@ -5,14 +5,16 @@
 
 use std::path::Path;
 
-use crate::file_access::LineEdit;
-use crate::{DATA, PostgresError, Programs, doing, put};
+use crate::configuration::files::{ALTERED, FileSet, SETTINGS};
+use crate::{DATA, PostgresError, Programs, doing, store};
 
 /// Where `alter system` puts settings.
 pub(super) const OWN: &str = "postgresql.auto.conf";
 
 /// The configuration files of a new database.
-const FILES: [&str; 2] = [OWN, "postgresql.conf"];
+const FILES: [&str; 2] = [ALTERED, SETTINGS];
+
+const RESETTING: &str = "resetting settings";
 
 /// A setting to reset.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -66,20 +68,36 @@ pub fn reset(
     files: &Path,
     unwanted: &[SettingReset],
 ) -> Result<(), PostgresError> {
-    let edit = |line: &[u8]| {
+    let mut set = FileSet::default();
+    for file in FILES {
+        *set.contents_mut(file) =
+            programs.files().read(&files.join(file)).map_err(doing(RESETTING))?;
+    }
+    reset_in(&mut set, unwanted);
+    FILES.iter().try_for_each(|file| store(programs, &files.join(file), set.contents_mut(file)))
+}
+
+/// The same, for the files in `set`.
+pub(crate) fn reset_in(set: &mut FileSet, unwanted: &[SettingReset]) {
+    if unwanted.is_empty() {
+        return;
+    }
+    let prefix = |line: &[u8]| -> &[u8] {
         let ends_name = |byte: &u8| byte.is_ascii_whitespace() || *byte == b'=';
         let name = line.trim_ascii_start().split(ends_name).next().unwrap_or_default();
         let is_unwanted = unwanted.iter().any(|own| own.name.as_bytes().eq_ignore_ascii_case(name));
-        if is_unwanted { LineEdit::Prefix("# ") } else { LineEdit::Keep }
+        if is_unwanted { b"# " } else { b"" }
     };
     for file in FILES {
-        let edited = programs.files().edit(&files.join(DATA).join(file), &[], edit);
-        edited.map_err(doing("resetting settings"))?;
+        let contents = set.contents_mut(file);
+        let lines = contents.split_inclusive(|byte| *byte == b'\n');
+        *contents = lines.flat_map(|line| [prefix(line), line].concat()).collect();
     }
-    let line = |SettingReset { name, value }: &SettingReset| {
-        Some(format!("{name} = '{}'\n", value.as_ref()?.replace('\'', "''")))
-    };
-    put(programs, &files.join(DATA).join(OWN), &String::from_iter(unwanted.iter().filter_map(line)))
+    for SettingReset { name, value } in unwanted {
+        let Some(value) = value else { continue };
+        let value = value.replace('\\', "\\\\").replace('\'', "''");
+        set.contents_mut(ALTERED).extend(format!("\n{name} = '{value}'\n").bytes());
+    }
 }
 
 #[cfg(test)]

@@ -6,7 +6,7 @@ use std::fmt::Debug;
 use std::io;
 
 use quorate_fs::files::Files;
-use quorate_fs::layout::BLOCK_BYTES;
+use quorate_fs::layout::{BLOCK_BYTES, Kind};
 use quorate_fs::pages::Pages;
 use quorate_volume::volume::VolumeError;
 
@@ -22,6 +22,9 @@ pub(super) trait Storage: Debug + Send + Sync {
 
     /// Returns whether there is a file or a directory at `path`.
     fn exists(&self, path: &str) -> bool;
+
+    /// Returns what is at `path`. It follows no link.
+    fn kind(&self, path: &str) -> io::Result<Kind>;
 
     /// Returns the contents of `postmaster.pid` in `directory`, or nothing if it cannot be read.
     fn lock_file(&self, directory: &str) -> String;
@@ -64,6 +67,10 @@ impl<P: Pages> Storage for Files<P> {
 
     fn exists(&self, path: &str) -> bool {
         self.look(|tree| tree.resolve(path)).is_ok()
+    }
+
+    fn kind(&self, path: &str) -> io::Result<Kind> {
+        Ok(self.look(|tree| tree.show(tree.resolve(path)?))?.kind)
     }
 
     fn lock_file(&self, directory: &str) -> String {

@@ -94,12 +94,15 @@ fn another_order_of_text_is_noticed_before_a_server_uses_it() {
     drop(adding);
 
     // The primary with the other order never gets as far as accepting connections.
-    database.query("alter system set shared_preload_libraries = absent");
+    // No kept configuration replaces this file.
+    database.query(
+        "copy (select 'shared_preload_libraries = absent') to program 'cat >>../quorate.conf'",
+    );
     database.prepare_takeover();
     kill_primary(&database.up);
     wait_long_until("the start has failed", || database.status().to_string().contains("absent"));
     in_namespace(r#"mount --bind "$0/sort" "$(command -v sort)""#);
-    database.succeed(&["pg", "reset", "shared_preload_libraries"]);
+    database.succeed(&["pg", "reset", "shared_preload_libraries", "--to", "auto_explain"]);
     database.wait_for_primary();
     assert!(database.succeed(&["status"]).contains(WARNING));
 }

@@ -4,8 +4,8 @@ use std::fs;
 use std::process::Command;
 
 use super::{Database, Frozen, Other, Shared, stderr};
-use crate::support::cluster::Up;
-use crate::support::postgres::{query, restore_point};
+use crate::support::cluster::{Up, has_standby};
+use crate::support::postgres::{kill_primary, query, restore_point, status};
 use crate::support::{directory, fail, require, text, wait_until};
 
 const TOUCH: &str = "select txid_current()";
@@ -166,9 +166,17 @@ fn a_startup_error_is_reported_wherever_the_server_logs() {
     for (collector, destination) in [("on", "stderr"), ("on", "csvlog"), ("off", "syslog")] {
         db.query(&format!("alter system set logging_collector = {collector}"));
         db.query(&format!("alter system set log_destination = {destination}"));
-        db.query("alter system set hba_file = '/missing-hba'");
-        let error = stderr(&db.run(&["pg", "switch"]));
-        assert!(error.contains("/missing-hba\""), "{destination}: {error}");
+        // No kept configuration helps once this file is gone.
+        let rules = logs.0.join("missing-hba");
+        db.query(&format!("copy (select) to program 'cat; cp pg_hba.conf {}'", text(&rules)));
+        db.query(&format!("alter system set hba_file = '{}'", text(&rules)));
+        db.succeed(&["pg", "switch"]);
+        wait_until("a standby is ready", || has_standby(&db.up));
+        fs::remove_file(&rules).unwrap();
+        kill_primary(&db.up);
+        wait_until(destination, || {
+            status(&db.home)["problems"].to_string().contains("missing-hba")
+        });
         db.succeed(&["pg", "reset", "hba_file"]);
     }
     db.up.down();

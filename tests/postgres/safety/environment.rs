@@ -48,7 +48,6 @@ fn a_password_reaches_no_log() {
     assert!(!log.contains(&password) && !log.contains("SCRAM-SHA-256$"), "{log}");
     let mode = fs::metadata(db.home.join("writer/postgres.log")).unwrap().permissions().mode();
     assert_eq!(mode & 0o077, 0);
-    // The hint after a failed start lists what `alter system` has changed.
     db.query("alter system set primary_conninfo = 'password=hunter2'");
     db.query("alter system set max_connections = 1");
     let error = stderr(&db.run(&["pg", "switch"]));

@@ -11,6 +11,11 @@ use crate::pages::Pages;
 
 /// Inspects requests. An error is returned to the caller, and the request has no effect.
 pub trait Gate<P: Pages>: Send + Sync {
+    /// Called before `process` opens an existing file.
+    fn before_open(&self, _files: &Files<P>, _file: PageId, _process: u32) -> Result<(), Errno> {
+        Ok(())
+    }
+
     /// Called before a read.
     fn before_read(&self, _files: &Files<P>, _file: PageId, _offset: u64) -> Result<(), Errno> {
         Ok(())

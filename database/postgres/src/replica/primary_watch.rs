@@ -18,6 +18,7 @@ use tokio_postgres::error::SqlState;
 use super::LEADER;
 use super::configuration::ReplicaFiles;
 use super::monitor::Sample;
+use crate::configuration::kept::{BYTES_MAX as KEPT_BYTES_MAX, FILE as KEPT};
 use crate::sql::{Session, after};
 use crate::{PostgresError, Server, ServerAddress, doing};
 
@@ -146,7 +147,9 @@ impl Poller {
         let is_late = &after(QUERY_TIMEOUT);
         let session = Session::connect(&self.primary, is_late)?;
         let query = format!(
-            "select json_build_array({LOADED}, pg_current_wal_flush_lsn() - '0/0',
+            "select json_build_array(concat({LOADED},
+                md5(pg_read_binary_file('../{KEPT}', 0, {KEPT_BYTES_MAX}, true))),
+              pg_current_wal_flush_lsn() - '0/0',
               exists(select from pg_stat_replication
                 where application_name = {} and sync_priority > 0)
               and exists(select from pg_stat_activity where wait_event = 'SyncRep'

@@ -5,7 +5,7 @@ use std::path::Path;
 
 use serde::Deserialize;
 
-use super::configuration::resolve;
+use crate::configuration::references::resolve;
 use crate::sql::Session;
 use crate::storage::Storage;
 use crate::{DATA, PostgresError, Programs, ServerAddress, datadir, doing, overrides, put, store};
