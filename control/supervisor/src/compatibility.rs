@@ -10,6 +10,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use quorate_postgres::ServerReport;
 use quorate_postgres::requirements::{CHECK_INTERVAL, Requirements, pause_after};
+use quorate_postgres::sort_versions::SortVersions;
 use quorate_runtime::clock::{Clock, Timestamp};
 use quorate_spec::regions::RegionRole;
 use quorate_spec::{Result, fault};
@@ -180,6 +181,20 @@ pub(crate) fn await_refresh(context: &Arc<Context>) {
     if let Some(refresh) = refresh(context) {
         context.wait_until(REFRESH_TIMEOUT, || refresh.is_finished());
     }
+}
+
+pub(crate) fn own_sort_versions(context: &Context) -> Option<SortVersions> {
+    SortVersions::of_replica(&context.dir.reports().last_server()?.report)
+}
+
+/// Returns whether `machine` has the libraries with which this one's primary sorts text. It then
+/// does not matter which of them the database uses.
+pub(crate) fn sorts_alike(context: &Context, machine: &str) -> bool {
+    let versions = match context.peer(machine) {
+        Some(peer) => Inspection::SortVersions.ask(peer, RESPONSE_TIMEOUT).ok().flatten(),
+        None => own_sort_versions(context),
+    };
+    versions.is_some() && versions == own_report(context).versions
 }
 
 /// Publishes what this machine lacks, and returns when to check again.

@@ -32,6 +32,8 @@ pub(crate) enum Inspection {
     Requirements(Box<Requirements>),
     /// Which version of PostgreSQL it has for this upgrade.
     Programs(UpgradeRequest),
+    /// With which libraries a replica would sort text.
+    SortVersions,
 }
 
 impl Inspection {
@@ -48,6 +50,7 @@ impl Inspection {
             Self::Backup(volume) => to_json(backup_access::open(context, volume)?),
             Self::Requirements(requirements) => to_json(compatibility::inspect(&requirements)),
             Self::Programs(upgrade) => to_json(available_version(&upgrade)),
+            Self::SortVersions => to_json(compatibility::own_sort_versions(context)),
         }
     }
 }

@@ -17,9 +17,18 @@ use crate::ownership::Owner;
 /// Adds a replica on the machine `named`, or on the best one, and waits until it is open.
 pub(crate) fn add(owner: &Owner, named: Option<&str>, task: &Task) -> Result<AddedReplica> {
     let context = &owner.context;
-    // The database may have begun to use a collation since the last check.
-    compatibility::await_refresh(context);
-    let (machine, operation) = (choose(context, named)?, Some(task.id()));
+    let is_safe = |machine: &&Machine| {
+        context.is_alone() || compatibility::sorts_alike(context, &machine.name)
+    };
+    let machine = match choose(context, named).ok().filter(is_safe) {
+        Some(machine) => machine,
+        None => {
+            // The database may have begun to use a collation since the last check.
+            compatibility::await_refresh(context);
+            choose(context, named)?
+        }
+    };
+    let operation = Some(task.id());
     let find = |it: &Metadata| it.replicas.iter().find(|it| it.operation == operation).cloned();
     if find(&context.metadata()?).is_none() {
         readers::check_room(&context.dir)?;

@@ -27,6 +27,12 @@ pub struct SortVersions {
 }
 
 impl SortVersions {
+    /// Returns those that a replica of `primary` would have on this machine.
+    #[must_use]
+    pub fn of_replica(primary: &ServerReport) -> Option<Self> {
+        Some(Self::installed(&Programs::of_server(primary).ok()?))
+    }
+
     /// Returns those of a server that starts on this machine now.
     pub(crate) fn installed(programs: &Programs) -> Self {
         let tool = |name: &str| programs.command_at(Path::new(name));
