@@ -9,6 +9,7 @@ use tracing::level_filters::LevelFilter;
 
 use crate::log::Log;
 
+mod apply;
 mod args;
 mod backtrack;
 mod backup;
@@ -61,7 +62,10 @@ mod writer;
 
 /// The headings of `quorate --help` and their commands, with everyday commands first.
 const SECTIONS: [(&str, &[&str]); 7] = [
-    ("Cluster", &["up", "down", "configure", "preflight", "serve", "status", "top", "logs"]),
+    (
+        "Cluster",
+        &["up", "down", "configure", "apply", "preflight", "serve", "status", "top", "logs"],
+    ),
     ("PostgreSQL", &["pg", "backup", "region"]),
     ("Volume data", &["read", "write", "load", "cat", "mount", "umount", "backtrack"]),
     ("Repair and administration", &["members", "repair", "scrub", "cleanup", "certify"]),
@@ -87,6 +91,7 @@ pub(crate) struct Quorate {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
+    Apply(apply::Apply),
     Backtrack(backtrack::Backtrack),
     Backup(backup::Backup),
     #[cfg(feature = "trials")]
@@ -184,6 +189,7 @@ impl Command {
         #[cfg(feature = "trials")]
         replay::record_if_asked(matches!(self, Self::Simulate(_)))?;
         match self {
+            Self::Apply(apply) => apply.execute(),
             Self::Backtrack(backtrack) => backtrack.execute(),
             Self::Backup(backup) => backup.execute(),
             #[cfg(feature = "trials")]
@@ -268,6 +274,7 @@ fn print_version() -> io::Result<()> {
     writeln!(out, "core {}", quorate_checks::source::CORE)?;
     writeln!(out, "node {}", quorate_wire::BUILD)?;
     writeln!(out, "mount {}", quorate_wire::BUILD)?;
+    writeln!(out, "{}", quorate_supervisor::apply::protocols())?;
     #[cfg(feature = "trials")]
     writeln!(out, "executable {}", quorate_trials::results::build_id())?;
     Ok(())

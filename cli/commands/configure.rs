@@ -13,14 +13,15 @@ use crate::ui::table;
 /// Generate the configuration and the certificates of a cluster on several machines.
 ///
 /// This writes quorate.toml, and two bundles: `server` for every machine, and `operator` for those
-/// who run commands. After editing quorate.toml, run the command again without hosts. That checks
-/// the file, renews the certificates and rewrites the bundles.
+/// who run commands. Without hosts, it checks the file, renews the certificates and rewrites the
+/// bundles. A postgres.pem from another authority is kept. `quorate apply` gives the result to a
+/// running cluster.
 #[derive(Args, Debug)]
 #[command(after_help = "\
 Example: quorate configure db1.example.com db2.example.com db3.example.com
 With zones: quorate configure 10.0.1.1=east 10.0.1.2=east 10.0.2.1=west fd00::3=north
 From a local cluster: quorate configure --from ./quorate-data db1 db2 db3
-After an edit: quorate configure")]
+To renew the certificates: quorate configure")]
 pub(crate) struct Configure {
     /// The machines, by host name or IP address. Without zones, they take a, b and c in turn
     #[arg(value_name = "HOST[=ZONE]")]

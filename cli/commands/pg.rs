@@ -15,6 +15,7 @@ mod clone;
 mod import;
 mod init;
 mod psql;
+pub(super) mod queries;
 mod reader;
 mod reset;
 mod resize;
@@ -25,6 +26,7 @@ mod switch;
 #[cfg(feature = "trials")]
 mod torture;
 mod upgrade;
+mod url;
 
 /// Run and manage PostgreSQL on a volume.
 #[derive(Args, Debug)]
@@ -41,6 +43,7 @@ enum Command {
     Init(init::PgInit),
     Password(psql::Password),
     Psql(psql::Psql),
+    Queries(queries::PgQueries),
     #[command(visible_alias = "replica")]
     Reader(reader::PgReader),
     Reset(reset::PgReset),
@@ -51,6 +54,7 @@ enum Command {
     #[command(visible_aliases = ["switchover", "restart"])]
     Switch(switch::Switch),
     Upgrade(upgrade::PgUpgrade),
+    Url(url::PgUrl),
     #[cfg(feature = "trials")]
     Torture(torture::PgTorture),
     /// Stop a server when its lease or stdin ends. Writers and read replicas start this process.
@@ -82,6 +86,7 @@ impl Pg {
             Command::Init(init) => init.execute(),
             Command::Password(password) => password.execute(),
             Command::Psql(psql) => psql.execute(),
+            Command::Queries(queries) => queries.execute(),
             Command::Reader(reader) => reader.execute(),
             Command::Reset(reset) => reset.execute(),
             Command::Resize(resize) => resize.execute(),
@@ -92,6 +97,7 @@ impl Pg {
             #[cfg(feature = "trials")]
             Command::Torture(torture) => torture.execute(),
             Command::Upgrade(upgrade) => upgrade.execute(),
+            Command::Url(url) => url.execute(),
             Command::Watchdog { sockets, writers } => {
                 quorate_postgres::watchdog::run(&sockets, &writers);
                 Ok(())

@@ -45,7 +45,7 @@ pub(super) type FullStatus = WithMachines<ClusterStatus>;
 pub(super) fn complete(overview: &mut Overview, cluster: &Cluster, session: &Session) {
     overview.set_operations(session.query(Route::Operations).unwrap_or_default());
     if let Cluster::Machines(config) = cluster {
-        overview.connection = Some(config.connection_string());
+        overview.connection = Some(config.connection(false).libpq());
     }
 }
 

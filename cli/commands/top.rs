@@ -1,12 +1,16 @@
 //! `quorate top`.
 
 use std::io::{self, IsTerminal};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::sync::mpsc::{self, Sender, TryRecvError};
 use std::thread;
 use std::time::Duration;
 
 use clap::Args;
+use quorate_api::route::Route;
 use quorate_runtime::clock::Clock;
+use quorate_spec::Result;
 use ratatui::DefaultTerminal;
 use ratatui::crossterm::cursor::Show;
 use ratatui::crossterm::event::{self, Event, KeyCode, KeyModifiers};
@@ -15,6 +19,8 @@ use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM, SIGTSTP};
 use signal_hook::iterator::Signals;
 use signal_hook::low_level::emulate_default_handler;
 
+use super::args::Cluster;
+use super::pg::queries;
 use super::status::{MonitorArgs, Poll};
 use crate::Outcome;
 
@@ -28,12 +34,13 @@ const INTERVAL: Duration = Duration::from_secs(1);
 /// The longest delay before a signal or a new sample is handled.
 const TICK: Duration = Duration::from_millis(100);
 
-/// Show a live dashboard of PostgreSQL, commits, nodes and repairs.
+/// Show a live dashboard of PostgreSQL, statements, commits, nodes and repairs.
 #[derive(Args, Debug)]
 #[command(after_help = "\
 Example: quorate top
 
-The up and down keys select a node, whose details appear below the table. q quits.
+Tab switches between the storage and the statements of `quorate pg queries`. The up and down keys
+select a node, whose details appear below the table. q quits.
 `quorate status --help` explains the terms.")]
 pub(crate) struct Top {
     #[command(flatten)]
@@ -45,6 +52,8 @@ pub(crate) struct Top {
 enum Action {
     Quit,
     Select(isize),
+    /// Show the statements in place of the storage, or the reverse.
+    Toggle,
     Redraw,
     /// Restore the terminal until the shell resumes this process.
     Suspend,
@@ -56,19 +65,34 @@ impl Top {
             return Err("top needs a terminal: use `quorate status --watch` for plain text".into());
         }
         let poll = self.options.poll(true)?;
+        let cluster = Cluster::of_target(&self.options.target.target())?;
         restore_on_signals()?;
         let suspends = Signals::new([SIGTSTP])?;
         let mut terminal = ratatui::try_init()?;
-        let outcome = Self::watch(poll, &mut terminal, suspends);
+        let outcome = Self::watch(poll, cluster, &mut terminal, suspends);
         let restored = restore_terminal();
         outcome?;
         Ok(restored?)
     }
 
-    fn watch(poll: Poll, terminal: &mut DefaultTerminal, mut suspends: Signals) -> Outcome {
+    fn watch(
+        poll: Poll,
+        cluster: Option<Cluster>,
+        terminal: &mut DefaultTerminal,
+        mut suspends: Signals,
+    ) -> Outcome {
         let (sender, samples) = mpsc::channel();
-        thread::spawn(move || Self::sample(poll, &sender));
         let mut view = View::default();
+        let is_wanted = Arc::clone(&view.shows_statements);
+        let statements = move || {
+            let queries = || -> Result<String> {
+                let cluster = cluster.as_ref().ok_or("separate processes list no statements")?;
+                Ok(queries::render(&cluster.session()?.query(Route::Queries)?))
+            };
+            let text = || queries().unwrap_or_else(|error| error.to_string());
+            is_wanted.load(Ordering::Relaxed).then(text)
+        };
+        thread::spawn(move || Self::sample(poll, statements, &sender));
         let mut is_drawn = false;
         loop {
             if !is_drawn {
@@ -96,6 +120,7 @@ impl Top {
                 match action {
                     Action::Quit => return Ok(()),
                     Action::Select(by) => view.select(by),
+                    Action::Toggle => _ = view.shows_statements.fetch_not(Ordering::Relaxed),
                     Action::Redraw => {}
                     Action::Suspend => {
                         restore_terminal()?;
@@ -108,11 +133,11 @@ impl Top {
     }
 
     /// Polls the cluster until the receiver is dropped.
-    fn sample(mut poll: Poll, sender: &Sender<Sample>) {
+    fn sample(mut poll: Poll, statements: impl Fn() -> Option<String>, sender: &Sender<Sample>) {
         let clock = Clock::start();
         loop {
             let status = poll().map_err(|error| error.to_string());
-            if sender.send(Sample { at: clock.now(), status }).is_err() {
+            if sender.send(Sample { at: clock.now(), status, statements: statements() }).is_err() {
                 return;
             }
             if !io::stdin().is_terminal() {
@@ -154,6 +179,7 @@ fn action(event: &Event) -> Action {
         KeyCode::Char('c') if is_control => Action::Quit,
         KeyCode::Char('z') if is_control => Action::Suspend,
         KeyCode::Char('q') | KeyCode::Esc => Action::Quit,
+        KeyCode::Tab => Action::Toggle,
         KeyCode::Down | KeyCode::Char('j') => Action::Select(1),
         KeyCode::Up | KeyCode::Char('k') => Action::Select(-1),
         _ => Action::Redraw,

@@ -17,7 +17,7 @@ x-machine: &machine
   # PostgreSQL's caches are sized from this.
   mem_limit: 2g
   shm_size: 256m
-  tmpfs: [/tmp, /var/tmp, "/run/quorate:uid=7000,gid=7000"]
+  tmpfs: [/tmp, /var/tmp]
   # For fusermount3. Quorate and PostgreSQL run without any capability.
   devices: ["${QUORATE_FUSE:-/dev/fuse}:/dev/fuse"]
   cap_add: [SYS_ADMIN]

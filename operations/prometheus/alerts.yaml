@@ -72,11 +72,10 @@ groups:
           summary: The PostgreSQL primary does not serve clients
 
       # A primary that is up between crashes never stays down long enough for QuoratePrimaryDown.
-      # `quorate status --serve --config` does not report the start time. A resume changes it too.
+      # `quorate status --serve --config` does not report failovers.
       - alert: QuoratePrimaryCrashLooping
         expr: >-
-          max without (instance, pod) (changes(quorate_postgres_primary_start_time_seconds[15m])) >= 3
-          unless max without (instance, pod) (delta(quorate_postgres_primary_pauses[15m])) > 0
+          max without (instance, pod) (changes(quorate_postgres_last_failover_time_seconds[15m])) >= 3
           or quantile without (instance, pod) (0.5, changes(quorate_postgres_primary_up[15m])) >= 6
         labels: { severity: page }
         annotations:
@@ -88,6 +87,43 @@ groups:
         labels: { severity: page }
         annotations:
           summary: The PostgreSQL primary has no free connection slot
+
+      - alert: QuorateConnectionsFillUp
+        expr: >-
+          max without (instance, pod)
+          (quorate_postgres_connections / quorate_postgres_max_connections) > 0.9
+        for: 5m
+        labels: { severity: ticket }
+        annotations:
+          summary: Server {{ $labels.server }} uses more than 90% of its connection slots
+
+      - alert: QuorateSessionsBlocked
+        expr: >-
+          max without (instance, pod) (quorate_postgres_blocked_connections) > 0
+          and max without (instance, pod) (quorate_postgres_oldest_transaction_seconds) > 300
+        for: 5m
+        labels: { severity: ticket }
+        annotations:
+          summary: Sessions on server {{ $labels.server }} wait for locks, beside an old transaction
+
+      - alert: QuorateTransactionOld
+        expr: max without (instance, pod) (quorate_postgres_oldest_transaction_seconds) > 6 * 3600
+        labels: { severity: ticket }
+        annotations:
+          summary: A transaction on server {{ $labels.server }} is more than six hours old
+
+      - alert: QuorateWraparoundNear
+        expr: max without (instance, pod) (quorate_postgres_transaction_id_age) > 1.5e9
+        labels: { severity: page }
+        annotations:
+          summary: Writes stop unless VACUUM freezes old transaction IDs
+
+      - alert: QuorateSlotHoldsWal
+        expr: max without (instance, pod) (quorate_postgres_slot_wal_bytes) > 4 * 1024 ^ 3
+        for: 15m
+        labels: { severity: ticket }
+        annotations:
+          summary: A replication slot holds more than 4 GiB of WAL
 
       - alert: QuorateReplicaDown
         expr: >-
@@ -276,7 +312,12 @@ groups:
           summary: There is no standby writer, so failover is not possible
 
       - alert: QuorateWritersCompete
-        expr: max without (instance, pod) (changes(quorate_writer_epoch[1h])) > 10
+        # Switchovers open it too.
+        expr: >-
+          max without (instance, pod) (changes(quorate_writer_epoch[1h])) > 10
+          unless (
+          max without (instance, pod) (changes(quorate_postgres_last_failover_time_seconds[1h])) == 0
+          and min without (instance, pod) (avg_over_time(quorate_postgres_primary_up[1h])) > 0.9)
         labels: { severity: ticket }
         annotations:
           summary: The volume was opened {{ $value }} times within an hour

@@ -86,7 +86,7 @@ tests:
     interval: 1m
     input_series:
       - { series: 'quorate_postgres_primary_up{job="up"}', values: "1x30" }
-      - { series: 'quorate_postgres_primary_start_time_seconds{job="up"}', values: "100 100 200 200 300 300 400x24" }
+      - { series: 'quorate_postgres_last_failover_time_seconds{job="up"}', values: "0 0 200 200 300 300 400x24" }
       - { series: 'quorate_postgres_primary_up{job="remote"}', values: "1 0 1 0 1 0 1x24" }
     alert_rule_test:
       - { eval_time: 5m, alertname: QuoratePrimaryCrashLooping, exp_alerts: [] }
@@ -100,6 +100,38 @@ tests:
             exp_annotations:
               summary: The PostgreSQL primary has restarted or failed three times in 15 minutes
       - { eval_time: 25m, alertname: QuoratePrimaryCrashLooping, exp_alerts: [] }
+
+  - name: switchovers are no crashes
+    interval: 1m
+    input_series:
+      - { series: quorate_postgres_primary_up, values: "1x20" }
+      - { series: quorate_postgres_primary_start_time_seconds, values: "100+60x20" }
+      - { series: quorate_postgres_last_failover_time_seconds, values: "50x20" }
+      - { series: quorate_writer_epoch, values: "1+1x20" }
+    alert_rule_test:
+      - { eval_time: 20m, alertname: QuoratePrimaryCrashLooping, exp_alerts: [] }
+      - { eval_time: 20m, alertname: QuorateWritersCompete, exp_alerts: [] }
+
+  - name: connections, locks, transactions and slots
+    interval: 1m
+    input_series:
+      - { series: quorate_writer_up, values: "1x60" }
+      - { series: 'quorate_postgres_connections{server="primary"}', values: "90x20 91x40" }
+      - { series: 'quorate_postgres_max_connections{server="primary"}', values: "100x60" }
+      - { series: 'quorate_postgres_blocked_connections{server="primary"}', values: "2x60" }
+      - { series: 'quorate_postgres_oldest_transaction_seconds{server="primary"}', values: "1x20 30000x40" }
+      - { series: quorate_postgres_transaction_id_age, values: "200000000x20 1600000000x40" }
+      - { series: quorate_postgres_slot_wal_bytes, values: "1000000000x20 5000000000x40" }
+    promql_expr_test:
+      - { expr: 'ALERTS{alertname!="QuorateUnwatched"}', eval_time: 19m, exp_samples: [] }
+      - expr: count by (alertname) (ALERTS{alertstate="firing", alertname!="QuorateUnwatched"})
+        eval_time: 40m
+        exp_samples:
+          - { labels: '{alertname="QuorateConnectionsFillUp"}', value: 1 }
+          - { labels: '{alertname="QuorateSessionsBlocked"}', value: 1 }
+          - { labels: '{alertname="QuorateTransactionOld"}', value: 1 }
+          - { labels: '{alertname="QuorateWraparoundNear"}', value: 1 }
+          - { labels: '{alertname="QuorateSlotHoldsWal"}', value: 1 }
 
   - name: pauses are neither crashes nor stalled replicas
     interval: 1m
@@ -431,8 +463,8 @@ tests:
       - { series: 'quorate_writer_takes_writes{job="x", instance="b"}', values: "1x60" }
       - { series: 'quorate_postgres_primary_up{job="x", instance="a"}', values: "1x60" }
       - { series: 'quorate_postgres_primary_up{job="x", instance="b"}', values: "1x60" }
-      - { series: 'quorate_postgres_primary_start_time_seconds{job="x", instance="a"}', values: "0+60x60" }
-      - { series: 'quorate_postgres_primary_start_time_seconds{job="x", instance="b"}', values: "0+60x60" }
+      - { series: 'quorate_postgres_last_failover_time_seconds{job="x", instance="a"}', values: "0+60x60" }
+      - { series: 'quorate_postgres_last_failover_time_seconds{job="x", instance="b"}', values: "0+60x60" }
       - { series: 'quorate_postgres_primary_state{job="x", instance="a", state="saturated"}', values: "1x60" }
       - { series: 'quorate_postgres_primary_state{job="x", instance="b", state="saturated"}', values: "1x60" }
       - { series: 'quorate_postgres_replica_up{job="x", instance="a", replica="reader1"}', values: "0x60" }

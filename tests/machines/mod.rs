@@ -3,6 +3,8 @@
 #![allow(clippy::unwrap_used, clippy::indexing_slicing, clippy::panic)]
 
 mod admission;
+mod applications;
+mod apply;
 mod backup;
 mod commands;
 mod deployment;

@@ -306,6 +306,25 @@ fn a_machine_that_sorts_text_differently_gets_no_replica() {
 }
 
 #[test]
+#[ignore = "system: needs PostgreSQL, FUSE, root, dnsmasq and locales"]
+fn a_machine_whose_locale_has_another_order_gets_no_primary() {
+    let deployment = Deployment::start("machines-locale", Family::V4);
+    deployment.quorate("pg switch --to db1");
+    for (machine, rules) in deployment.machines.iter().zip(["en_US", "sv_SE", "en_US"]) {
+        machine.run(&format!(
+            "mkdir -m 755 /run/locales; cp -a /usr/lib/locale/C.utf8 /run/locales
+             localedef -i {rules} -f UTF-8 /run/locales/en_US.utf8
+             mount --bind /run/locales /usr/lib/locale"
+        ));
+    }
+    deployment.quorate("pg switch --to db3");
+    deployment.client().query("create database shop template template0 locale 'en_US.UTF-8'");
+    let refusal = deployment.json("pg switch --to db2")["error"].to_string();
+    assert!(refusal.contains("sorts text in another order"), "{refusal}");
+    deployment.quorate("pg switch --to db1");
+}
+
+#[test]
 #[ignore = "system: needs PostgreSQL, FUSE, root and dnsmasq"]
 fn a_machine_whose_runtime_directory_is_full_is_passed_over() {
     let mut deployment = Deployment::start("machines-runtime", Family::V4);

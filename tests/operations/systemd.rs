@@ -66,7 +66,12 @@ fn install_refuses_before_it_changes_anything_and_can_be_repeated() {
     machine.run("cp -r a/server 'a bundle'; operations/install --machine db1 'a bundle'");
     machine.run("diff -r --exclude environment a/server /etc/quorate; quorate --version");
     assert_eq!(machine.run("cat /etc/quorate/environment"), "QUORATE_MACHINE=db1");
-    assert_eq!(machine.run("find /etc/quorate ! -name environment -perm /027"), "");
+    let open = "find /etc/quorate ! -name environment -perm /027 ! -perm 1770";
+    assert_eq!(machine.run(open), "");
+    let as_service =
+        "cd /etc/quorate; setpriv --reuid=quorate --regid=quorate --clear-groups sh -ec";
+    machine.run(&format!("{as_service} 'cp -p quorate.toml new; mv new quorate.toml'"));
+    machine.run(&format!("{as_service} 'touch new; ! mv -f new environment; rm new'"));
     machine.run("setpriv --reuid=quorate --regid=quorate --clear-groups grep -rc . /etc/quorate");
     refuse("operations/install b/server", 1, "belongs to volume");
     // A deployment with one configuration file per process.

@@ -2,17 +2,19 @@
 #![allow(clippy::unwrap_used, clippy::indexing_slicing, clippy::explicit_write)]
 
 use std::io::{self, BufRead, BufReader, Write};
+use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
-use std::{env, thread};
+use std::{env, fs, thread};
 
 use quorate_runtime::clock::{Clock, Timestamp};
 use quorate_spec::reports::Reports;
 use serde_json::Value;
 
 use crate::support::cluster::{Up, has_standby};
+use crate::support::machines::output_of;
 use crate::support::postgres::{
-    OtherIcu, kill_primary, query, query_replica, restore_point, status,
+    OtherIcu, client, kill_primary, query, query_replica, restore_point, status,
 };
 use crate::support::{
     PROGRAM, Process, directory, fail, random, require, signal, succeed, text, wait_until,
@@ -163,7 +165,7 @@ fn a_refused_or_failed_upgrade_leaves_the_old_version() {
     let link = env::temp_dir().join(format!("quorate-newer-{}", std::process::id()));
     std::os::unix::fs::symlink(&db.bin, &link).unwrap();
     succeed(&["pg", "upgrade", "--bin", text(&link), "--dir", text(&db.home)]);
-    std::fs::remove_file(&link).unwrap();
+    fs::remove_file(&link).unwrap();
     let (home, new) = (db.home.clone(), db.new.clone());
     db.up.down();
     let up = start(&home);
@@ -172,7 +174,7 @@ fn a_refused_or_failed_upgrade_leaves_the_old_version() {
     std::os::unix::fs::symlink(&db.bin, &link).unwrap();
     assert_eq!((query(&home, VERSION), query(&home, CONTENTS)), (new, contents));
     up.down();
-    std::fs::remove_file(&link).unwrap();
+    fs::remove_file(&link).unwrap();
 }
 
 #[test]
@@ -241,4 +243,70 @@ fn an_upgrade_that_is_killed_leaves_one_complete_version() {
     writeln!(io::stderr(), "an upgrade takes {duration:.1?}; versions after kills at {outcomes}")
         .unwrap();
     db.up.down();
+}
+
+#[test]
+#[ignore = "system: needs PostgreSQL 15 and 18, and FUSE"]
+fn a_consumer_must_confirm_every_change_but_not_the_end_of_the_wal() {
+    let bin = require::newer_postgres();
+    let home = directory("major-upgrade-consumer");
+    let mut command = Command::new(PROGRAM);
+    command.env("QUORATE_SHUTDOWN_TIMEOUT", "30");
+    let (up, dir) = (start_with(&home, command), text(&home));
+    query(&home, "alter system set wal_level = logical");
+    succeed(&["pg", "switch", "--dir", dir]);
+    query(&home, "create database shop");
+    let in_shop = |sql| output_of(client(&up, "psql").args(["-At", "shop", "-c", sql]));
+    in_shop("create table orders (id int)");
+    in_shop("select from pg_create_logical_replication_slot('changes', 'test_decoding')");
+    // Once it is frozen, it confirms nothing further.
+    let consume_until = |sql| {
+        let mut consumer = client(&up, "pg_recvlogical");
+        consumer.args([
+            "--slot=changes",
+            "--start",
+            "--no-loop",
+            "-f/dev/null",
+            "-dshop",
+            "-s1",
+            "-F1",
+        ]);
+        let consumer = Process(consumer.spawn().unwrap());
+        let end = in_shop("select pg_current_wal_flush_lsn()");
+        let confirmed =
+            format!("select active and confirmed_flush_lsn >= '{end}' from pg_replication_slots");
+        wait_until("it has caught up", || query(&home, &confirmed) == "t");
+        signal("-STOP", Some(consumer.0.id()));
+        in_shop(sql);
+        consumer
+    };
+    let upgrade = ["pg", "upgrade", "--bin", &bin, "--dir", dir];
+    let behind = consume_until("insert into orders values (1)");
+    assert!(fail(&upgrade).contains("`changes` has not confirmed"));
+    drop(behind);
+    let unsent = "select count(*) from pg_logical_slot_peek_changes('changes', null, null) \
+        where data ~ 'INSERT'";
+    assert_eq!(in_shop(unsent), "1");
+
+    let _current = consume_until("analyze orders");
+    succeed(&upgrade);
+    in_shop("insert into orders values (2)");
+    assert_eq!((in_shop(unsent), query(&home, VERSION)), ("1".into(), "18".into()));
+    up.down();
+}
+
+#[test]
+#[ignore = "system: needs PostgreSQL and FUSE"]
+fn a_version_that_was_never_tested_gets_no_database() {
+    require::postgres();
+    let bin = directory("untested-programs");
+    for name in ["postgres", "initdb"] {
+        fs::write(bin.join(name), "#!/bin/sh\necho 'postgres (PostgreSQL) 99.1'").unwrap();
+        fs::set_permissions(bin.join(name), fs::Permissions::from_mode(0o755)).unwrap();
+    }
+    let mut up = Command::new(PROGRAM);
+    up.args(["up", "--postgres=0", "--dir", text(&bin.join("data"))]);
+    let refusal = up.env("QUORATE_POSTGRES_BIN", &bin).output().unwrap().stderr;
+    let refusal = String::from_utf8(refusal).unwrap();
+    assert!(refusal.contains("has version 99, and Quorate was tested only"), "{refusal}");
 }

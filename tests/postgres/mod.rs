@@ -1,6 +1,7 @@
 //! PostgreSQL on a volume. These tests are skipped without PostgreSQL or FUSE.
 
 mod administration;
+mod apply;
 mod backup;
 mod benchmark;
 mod clones;
@@ -23,4 +24,5 @@ mod replicas;
 mod safety;
 mod scale;
 mod scaling;
+mod statements;
 mod upgrade;

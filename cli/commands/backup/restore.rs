@@ -55,6 +55,7 @@ impl Restore {
             })
         });
         prepared.inspect_err(|_| clone::abandon(&into))?;
+        notice("all passwords and access rules are those of that time");
         clone::watch(&into, (), self.copy.observer(CopyKind::Restore, clock));
         self.copy.run(&into, None)
     }

@@ -71,7 +71,8 @@ impl PgBacktrack {
         let (cluster, options) =
             (self.cluster.select()?, BacktrackOptions::new(self.when.target(), self.no_undo));
         let result = operation::run(&cluster, &OperationRequest::Backtrack(options))?;
-        let Backtracked { ref point, was_idle, undo_lsn } = result;
+        let Backtracked { ref point, was_idle, undo_lsn, ref access } = result;
+        access.iter().for_each(|change| notice(change));
         if let Some(lsn) = undo_lsn {
             notice(&format!(
                 "To undo this: {}",

@@ -78,8 +78,8 @@ impl Psql {
 
 /// Set the superuser's password to the one in postgres.password.
 ///
-/// `quorate pg psql` reads the password from that file. The two can differ after a backtrack or a
-/// clone to a time before a password change. If the file is missing, a new password is generated.
+/// `quorate pg psql` reads the password from that file. The two can differ after a clone
+/// to a time before a password change. If the file is missing, a new password is generated.
 /// On several machines, the file on the primary's machine counts.
 #[derive(Args, Debug)]
 #[command(after_help = "Example: quorate pg password")]

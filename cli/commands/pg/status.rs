@@ -144,7 +144,7 @@ impl PgStatus {
             }
             Cluster::Machines(config) => {
                 writeln!(out, "\n{}\n", machine_table(machines))?;
-                writeln!(out, "clients: {}", config.connection_string())?;
+                writeln!(out, "clients: {}", config.connection(false).libpq())?;
                 writeln!(out, "password in {}", config.password_file().display())?;
             }
         }

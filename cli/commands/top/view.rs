@@ -1,6 +1,8 @@
 //! The screen of `quorate top`.
 
 use std::collections::VecDeque;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use quorate_runtime::clock::Timestamp;
 use quorate_runtime::hosts;
@@ -39,6 +41,8 @@ const COLUMNS: u16 = 48;
 pub(super) struct Sample {
     pub(super) at: Timestamp,
     pub(super) status: Result<FullStatus, String>,
+    /// Their tables, if they are shown.
+    pub(super) statements: Option<String>,
 }
 
 /// The state of the screen.
@@ -59,12 +63,16 @@ pub(super) struct View {
     rates: VecDeque<u64>,
     bytes_per_second: u64,
     selected: usize,
+    /// The polling thread asks for them only then.
+    pub(super) shows_statements: Arc<AtomicBool>,
+    statements: Option<String>,
 }
 
 impl View {
     /// Records a new sample.
     pub(super) fn update(&mut self, sample: Sample) {
-        let Sample { at, status } = sample;
+        let Sample { at, status, statements } = sample;
+        self.statements = statements;
         let mut status = match status {
             Ok(WithMachines { status, machines }) => {
                 self.has_machines = !machines.is_empty();
@@ -154,6 +162,11 @@ impl View {
             let name = format!(" PostgreSQL at {} ", endpoint(database.address, self.has_machines));
             frame.render_widget(Paragraph::new(lines).block(headed(name)), postgres);
         }
+        if self.shows_statements.load(Ordering::Relaxed) {
+            let text = Paragraph::new(self.statements.as_deref().unwrap_or("Loading..."));
+            frame.render_widget(text.block(headed(" statements ".into())), rate.union(rest));
+            return frame.render_widget(Line::from(" q: quit   tab: storage".dim()), keys);
+        }
         self.draw_rate(&status.writer, frame, rate);
         frame.render_widget(Paragraph::new(self.writer_lines(&status.writer)), writer);
         self.draw_nodes(&status.nodes, frame, table);
@@ -163,8 +176,8 @@ impl View {
             frame.render_widget(text.block(headed(name)), node);
         }
         frame.render_widget(Paragraph::new(remarks), rest);
-        let text = format!(" q: quit   up, down: select a node   volume {}", status.volume).dim();
-        frame.render_widget(Line::from(text), keys);
+        let help = "q: quit   tab: statements   up, down: select a node";
+        frame.render_widget(Line::from(format!(" {help}   volume {}", status.volume).dim()), keys);
     }
 
     /// Returns the verdict and the advice, in lines of at most `width` columns.

@@ -18,3 +18,4 @@ mod transport;
 pub mod tunnel;
 
 pub use error::{ApiError, ErrorCode};
+pub use transport::PEER_VERSION;

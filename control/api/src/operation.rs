@@ -30,7 +30,8 @@ mod report;
 mod runner;
 
 /// The kinds of operation that may restart the primary.
-const EXCLUSIVE: [&str; 5] = ["backtrack", "region_switchover", "resize", "switchover", "upgrade"];
+const EXCLUSIVE: [&str; 6] =
+    ["apply", "backtrack", "region_switchover", "resize", "switchover", "upgrade"];
 
 /// The numbers that the steps of one supervisor may have. Those of the next one are higher.
 const STEP_NUMBERS: u64 = 1_000_000_000;

@@ -62,6 +62,8 @@ routes! {
     Postgres: Operator GET "/v1/postgres",
     /// The read replicas, as in `quorate pg reader list --json`.
     Replicas: Operator GET "/v1/replicas",
+    /// The running and the costliest statements, as in `quorate pg queries --json`.
+    Queries: Operator GET "/v1/queries",
     /// The import, as in `quorate pg import status --json`.
     Import: Operator GET "/v1/import",
     /// The regions of the global database, as in `quorate region status --json`.

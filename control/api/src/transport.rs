@@ -40,7 +40,7 @@ pub(crate) const CLIENT: &str = "quorate-client";
 pub(crate) const PEER_PROTOCOL: &str = "quorate-peer-protocol";
 
 /// The version of the messages between machines. Version 1 had no such header.
-pub(crate) const PEER_VERSION: &str = "3";
+pub const PEER_VERSION: &str = "3";
 
 /// The most threads that carry connections.
 const THREADS_MAX: usize = 4;

@@ -235,6 +235,9 @@ impl Replica<'_> {
         let has_failed_over = || link.primary().is_some_and(|last| last.epoch() != leader.epoch());
         let is_abandoned = &|| stop.is_over() || has_failed_over();
         let hold = Hold::acquire(&leader, is_abandoned)?;
+        // The snapshot must have the files for which a restart was ordered.
+        let spec = link.spec().ok_or("the supervisor has sent no settings")?;
+        reporter.update(|report| report.restarts = spec.replica_restarts);
         replica::prepare(&leader.address(), is_abandoned)?;
         Waiting::Replay.publish(reporter);
         let borrowed = Mirror::borrow(&directory.join(MIRROR_DIRECTORY), file.volume());
@@ -250,7 +253,6 @@ impl Replica<'_> {
             bail!(Unavailable, "this region is catching up with the primary region");
         }
         fs::create_dir_all(&home)?;
-        let spec = link.spec().ok_or("the supervisor has sent no settings")?;
         let memory = MemoryShare::take(spec.settings.memory, file.volume());
         let options = MountOptions {
             volume: file.volume(),
@@ -317,6 +319,7 @@ impl Replica<'_> {
             .of_instance(self.name)
             .in_cluster(&directory)
             .with_relay(&slot)
+            .ahead_of_primary(spec.expects_restart)
             .with_clients(access)
             .with_memory(memory)
             .with_size((scaling.size)());

@@ -48,6 +48,7 @@ use crate::volume_state::await_writable;
 pub use self::attempt::{Attempt, resume};
 
 mod attempt;
+mod logins;
 mod room;
 mod undo;
 
@@ -85,6 +86,9 @@ pub struct Backtracked {
     pub was_idle: bool,
     /// The LSN of the state that was left, if a backtrack to it undoes this one.
     pub undo_lsn: Option<u64>,
+    /// Which passwords and access rules went back, as sentences.
+    #[serde(default)]
+    pub access: Vec<String>,
 }
 
 /// What a backtrack is asked to do.
@@ -138,7 +142,7 @@ pub fn run(
     // Opening the volume disconnects all clients, so everything possible is checked first.
     let (found, undo) = prepare(dir, &file, request, leases, check_writers, is_cancelled, notify)
         .map_err(unchanged)?;
-    let earlier = dir.reports().problems();
+    let (earlier, logins) = (dir.reports().problems(), logins::read(dir));
     // This process is the active writer during the backtrack, and fences the cluster's writers.
     let home = dir.directory.join(&file.writer.name);
     let (config, _) = WriterFile::load(&home.join("writer.toml"))?;
@@ -196,7 +200,12 @@ pub fn run(
     let opened = *volume.volume().opened();
     let end = opened.recovery_point.lsn();
     let mut attempt = Attempt {
-        result: Backtracked { point, was_idle, undo_lsn: left.map(|point| point.lsn.get()) },
+        result: Backtracked {
+            point,
+            was_idle,
+            undo_lsn: left.map(|point| point.lsn.get()),
+            access: Vec::new(),
+        },
         mark: VolumeMark { epoch: opened.epoch.counter(), ..VolumeMark::default() },
         on_nodes,
         end,
@@ -256,7 +265,8 @@ pub fn run(
     if !has_standby {
         return Err(attempt.fail(&stopped));
     }
-    attempt.await_primary(dir, &earlier, notify)
+    let result = attempt.await_primary(dir, &earlier, notify)?;
+    Ok(Backtracked { access: logins::settle(dir, logins.as_ref()), ..result })
 }
 
 /// Finds the target, and checks everything that can be checked while the database runs.

@@ -8,6 +8,7 @@
 #![forbid(unsafe_code)]
 
 pub mod api;
+pub mod apply;
 pub mod backtrack;
 pub mod backup;
 pub mod certificates;

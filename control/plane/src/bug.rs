@@ -145,6 +145,16 @@ pub enum PlaneBug {
     StopsLate,
     /// A replacement node may go to any zone.
     ZoneIgnored,
+    /// A rollout restarts the primary before the replicas have their new servers.
+    ReplicasNotAwaited,
+    /// It takes a machine that has yet to shut down for one that has restarted.
+    LeavingCountsAsDone,
+    /// It restarts a machine while the nodes of another are catching up.
+    UnreadyIgnored,
+    /// It restarts the primary's machine without a switchover.
+    PrimaryRestarted,
+    /// It repeats a switchover that had no effect.
+    SwitchRepeated,
     /// A cleanup leaves this check out.
     CleanupSkips(cleanup::CleanupCheck),
 }

@@ -19,6 +19,7 @@ pub mod machine;
 pub mod operation;
 pub mod region_failover;
 pub mod register;
+pub mod rollout;
 pub mod stall_guard;
 pub mod standby;
 pub mod tenure;

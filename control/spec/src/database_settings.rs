@@ -13,6 +13,7 @@ use quorate_runtime::config_file::{self, ConfigFileError};
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
 use crate::compute::ComputeSettings;
+use crate::postgresql::PostgresqlSettings;
 use crate::{listen, started_backup};
 
 /// The name of the file in a cluster directory.
@@ -53,6 +54,8 @@ pub struct DatabaseSettings {
     pub compute: ComputeSettings,
     /// The continuous backup.
     pub backup: Option<BackupSettings>,
+    /// The settings of PostgreSQL. Only `quorate apply` reads them.
+    pub postgresql: Option<PostgresqlSettings>,
 }
 
 impl DatabaseSettings {

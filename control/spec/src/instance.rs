@@ -33,6 +33,10 @@ pub struct InstanceSpec {
     pub listen: Option<IpAddr>,
     /// Whether it takes new read-only sessions, unless it is the active writer.
     pub serves_reads: bool,
+    /// How many restarts of all replicas have been ordered.
+    pub replica_restarts: u64,
+    /// Whether the primary is about to restart, so that a new replica takes its pending settings.
+    pub expects_restart: bool,
 }
 
 /// The settings travel as users write them, so they have one syntax.
@@ -62,6 +66,8 @@ impl InstanceSpec {
             has_other_machines,
             listen: None,
             serves_reads: true,
+            replica_restarts: 0,
+            expects_restart: false,
         }
     }
 

@@ -88,12 +88,25 @@ pub struct MachineFindings {
     pub free_bytes: Option<u64>,
 }
 
+/// A start of the primary after the last one was lost.
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+pub struct Failover {
+    /// When it began, in Unix milliseconds.
+    pub time_ms: i64,
+    /// The writer of the new primary.
+    pub writer: String,
+    /// Its epoch.
+    pub epoch: u64,
+}
+
 /// The reports of a database's instances at one moment, as one machine has them.
 #[derive(Clone, Debug, Default, Deserialize, PartialEq, Serialize)]
 #[serde(default)]
 pub struct Reports {
     /// That database.
     pub database: DatabaseId,
+    /// Its last failovers, oldest first.
+    pub failovers: Vec<Failover>,
     /// By the instance's name.
     pub instances: BTreeMap<String, InstanceReport>,
     /// What the instances run with, once the supervisor knows its cluster.
@@ -146,6 +159,7 @@ impl InstanceReport {
 impl Reports {
     fn without_instances(&self) -> Self {
         Self {
+            failovers: self.failovers.clone(),
             database: self.database.clone(),
             instances: BTreeMap::new(),
             spec: self.spec.clone(),

@@ -10,6 +10,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::probe::{REPLY_TIMEOUT, Reply, Vitals};
 
+/// What the primary is called among the servers.
+pub(crate) const PRIMARY: &str = "primary";
+
 const NO_SUPERVISOR: &str = "its supervisor does not respond";
 
 /// A one-line summary of a cluster's health.
@@ -114,6 +117,9 @@ pub struct ServerHealth {
     pub problem: Option<String>,
     /// Its client sessions, if the probe could count them.
     pub connections: Option<u64>,
+    /// The full version of PostgreSQL that it runs, if the probe could ask.
+    #[serde(default)]
+    pub version: Option<String>,
     /// Its capacity and its load, if it has a size.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub instance: Option<InstanceStatus>,
@@ -133,6 +139,7 @@ impl ServerHealth {
             up,
             problem,
             connections: None,
+            version: None,
             instance: None,
             start_error: None,
             vitals: None,
@@ -168,7 +175,8 @@ impl ServerHealth {
 
     pub(crate) fn probed(reply: &Reply) -> Self {
         match reply {
-            Reply::Vitals(vitals) => Self {
+            Reply::Vitals(vitals, version) => Self {
+                version: Some(version.clone()),
                 vitals: Some(*vitals),
                 connections: Some(vitals.connections),
                 ..Self::new(ServerState::Up, None)
@@ -260,14 +268,21 @@ pub struct DatabaseHealth {
     /// The epoch of the last backtrack, or zero, if the primary has reported it.
     #[serde(skip)]
     pub(crate) backtrack_epoch: Option<u64>,
+    /// The Unix time of the last failover, or zero, if a supervisor records them.
+    #[serde(skip)]
+    pub(crate) failover_time: Option<u64>,
 }
 
 impl DatabaseHealth {
-    /// Returns the running servers that have a size: `primary`, and the replicas by their names.
-    pub(crate) fn instances(&self) -> impl Iterator<Item = (&str, &InstanceStatus)> {
+    /// Returns `primary`, and the replicas by their names.
+    pub(crate) fn servers(&self) -> impl Iterator<Item = (&str, &ServerHealth)> {
         let replicas = self.replicas.iter().map(|replica| (&*replica.name, &replica.server));
-        let servers = [("primary", &self.primary)].into_iter().chain(replicas);
-        servers.filter_map(|(name, it)| {
+        [(PRIMARY, &self.primary)].into_iter().chain(replicas)
+    }
+
+    /// Returns the running servers that have a size.
+    pub(crate) fn instances(&self) -> impl Iterator<Item = (&str, &InstanceStatus)> {
+        self.servers().filter_map(|(name, it)| {
             Some((name, it.instance.as_ref().filter(|it| it.size.is_some())?))
         })
     }
@@ -359,6 +374,7 @@ mod tests {
                 stored_bytes: None,
                 mirror_bytes: None,
                 backtrack_epoch: None,
+                failover_time: None,
             };
             database.verdict(Verdict::new(volume, String::new())).severity
         };

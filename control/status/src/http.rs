@@ -1,8 +1,8 @@
 //! The HTTP interface: the console, its JSON, `/metrics` and the health checks.
 //!
-//! It is read-only and serves no volume data. Other machines need the [`StatusToken`] for all but
-//! the verdicts of the health checks. The serving process may also supervise a cluster, so the
-//! number of connections, and with it of file descriptors, is bounded.
+//! It is read-only. Other machines need the [`StatusToken`] for all but the verdicts of the health
+//! checks, and never get the text of statements. The serving process may also supervise a cluster,
+//! so the number of connections, and with it of file descriptors, is bounded.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -39,6 +39,7 @@ use crate::overview::OperationSummary;
 mod access;
 mod machine;
 mod sampler;
+mod statements;
 mod token;
 
 pub use machine::{MachineProbes, MachineSummary, MachineView};
@@ -139,10 +140,11 @@ fn listen(
     let listener = runtime.block_on(async { TcpListener::from_std(listener) })?;
     let address = listener.local_addr()?;
     let machine = sampler.machine.clone();
+    let source = statements::Source::new(sampler.monitor.dir());
     let sampler = Arc::new(Mutex::new(sampler));
     runtime.spawn(sample(Arc::clone(&sampler)));
     let mut router = Router::new();
-    let mut paths = String::from("/, /console.json, /health, /metrics");
+    let mut paths = String::from("/, /console.json, /health, /metrics, /queries.json");
     if let Some(machine) = machine {
         let view = Arc::clone(&machine);
         // Abandoned requests must not pile up threads behind a probe that hangs.
@@ -174,6 +176,7 @@ fn listen(
         .route("/console.json", get(console))
         .route("/health", get(health))
         .route("/metrics", get(|sampler| respond(sampler, metrics)))
+        .route("/queries.json", get(move |uri| statements::respond(source, uri)))
         .route("/status.json", get(|sampler| respond(sampler, status)))
         .fallback((StatusCode::NOT_FOUND, not_found))
         .layer(middleware::from_fn_with_state(Arc::new(Mutex::new(token)), access::guard))

@@ -9,6 +9,7 @@ pub mod cluster_status;
 pub mod direct_status;
 mod disk_use;
 mod events;
+pub mod hazards;
 pub mod health;
 mod history;
 pub mod http;
@@ -19,6 +20,7 @@ mod openings;
 mod overview;
 pub mod postgres_status;
 mod probe;
+pub mod queries;
 
 pub use disk_use::disk_bytes;
 pub use openings::check_openings_left;

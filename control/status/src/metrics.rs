@@ -10,15 +10,14 @@ use prometheus_client::encoding::{DescriptorEncoder, EncodeGaugeValue, NoLabelSe
 use prometheus_client::metrics::MetricType;
 use prometheus_client::registry::Registry;
 use quorate_postgres::instance::InstanceStatus;
-use quorate_proxy::certificate::CERTIFICATE_FILE;
-use quorate_runtime::tls::{self, AUTHORITY_FILE};
 use quorate_spec::regions::{PeerReport, PeerState, RegionReport, RegionRole};
-use quorate_wire::identity::CertifiedRole;
 
 use crate::archive_status::ArchiveReport;
 use crate::cluster_status::{ActiveWriter, ClusterStatus, Epoch, NodeStatus};
 use crate::disk_use::DiskUse;
+use crate::hazards;
 use crate::health::{BacktrackWindow, DatabaseHealth, ReplicaHealth, ServerState};
+use crate::probe::Vitals;
 
 /// The media type of the text.
 pub(crate) const CONTENT_TYPE: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
@@ -62,12 +61,8 @@ struct Certificates(Option<PathBuf>);
 
 impl Collector for Certificates {
     fn encode(&self, mut out: DescriptorEncoder<'_>) -> fmt::Result {
-        let roles = CertifiedRole::ALL.map(|role| format!("{role}.pem"));
-        let files = [AUTHORITY_FILE, CERTIFICATE_FILE].map(String::from).into_iter().chain(roles);
-        let expiries = files.filter_map(|file| {
-            let expiry = tls::expiry(&self.0.as_ref()?.join(&file))?;
-            Some((vec![("file", file)], expiry))
-        });
+        let expiries = self.0.iter().flat_map(|folder| hazards::expiries(folder));
+        let expiries = expiries.map(|(file, expiry)| (vec![("file", file)], expiry));
         let help = "Unix time at which the first certificate in the file expires";
         gauges(&mut out, "certificate_expiry_time_seconds", help, expiries)
     }
@@ -199,6 +194,15 @@ const DATABASE_GAUGES: &[Metric<DatabaseHealth>] = &[
     ("postgres_primary_start_time_seconds", "Unix time at which the primary started", |database| {
         database.primary.vitals.map(|vitals| vitals.start_time)
     }),
+    ("postgres_last_failover_time_seconds", "Unix time of the last failover, or 0", |database| {
+        database.failover_time
+    }),
+    ("postgres_transaction_id_age", "Age of the oldest unfrozen transaction ID", |database| {
+        database.primary.vitals.map(|vitals| vitals.transaction_id_age)
+    }),
+    ("postgres_slot_wal_bytes", "The most WAL that a replication slot holds", |database| {
+        database.primary.vitals.map(|vitals| vitals.slot_bytes)
+    }),
     ("postgres_primary_pauses", "Pauses since the last failover", |database| {
         database.pause.map(|pause| pause.pauses)
     }),
@@ -206,6 +210,20 @@ const DATABASE_GAUGES: &[Metric<DatabaseHealth>] = &[
         database.stored_bytes
     }),
     ("postgres_mirror_bytes", "Size of the primary's mirror", |database| database.mirror_bytes),
+];
+
+const SERVER_GAUGES: &[Metric<Vitals>] = &[
+    ("postgres_connections", "Client sessions", |own| Some(own.connections)),
+    ("postgres_max_connections", "The setting max_connections", |own| Some(own.max_connections)),
+    ("postgres_active_connections", "Sessions that are running a statement", |own| {
+        Some(own.active_connections)
+    }),
+    ("postgres_blocked_connections", "Sessions that are waiting for a lock", |own| {
+        Some(own.blocked_connections)
+    }),
+    ("postgres_oldest_transaction_seconds", "Age of the oldest transaction of a client", |own| {
+        Some(own.transaction_seconds)
+    }),
 ];
 
 const INSTANCE_GAUGES: &[Metric<InstanceStatus, f64>] = &[
@@ -364,6 +382,13 @@ impl Scrape {
         let labels = |replica: &ReplicaHealth| vec![("replica", replica.name.clone())];
         for (name, help, value) in REPLICA_GAUGES {
             gauges(out, name, help, replicas().filter_map(|it| Some((labels(it), value(it)?))))?;
+        }
+        for (name, help, value) in SERVER_GAUGES {
+            let values = database.into_iter().flat_map(DatabaseHealth::servers);
+            let values = values.filter_map(|(name, server)| {
+                Some((vec![("server", name.into())], value(server.vitals.as_ref()?)?))
+            });
+            gauges(out, name, help, values)?;
         }
         for (name, help, value) in INSTANCE_GAUGES {
             let values = database.into_iter().flat_map(DatabaseHealth::instances);

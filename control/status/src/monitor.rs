@@ -22,6 +22,7 @@ use quorate_volume::config_file::WriterFile;
 
 use crate::archive_status::ArchiveReport;
 use crate::cluster_status::{ActiveWriter, ClusterStatus, examine};
+use crate::hazards;
 use crate::health::{
     BacktrackWindow, DatabaseHealth, ReplicaHealth, ServerHealth, ServerState, Severity, Verdict,
 };
@@ -161,6 +162,10 @@ impl Monitor {
         {
             let (reports, directory) = (dir.reports(), &dir.directory);
             let database = self.local_database(&dir, &file, &reports, address, &status.writer);
+            let mut hazards = hazards::of_primary(&database.primary);
+            // A machine checks its own certificates.
+            let folder = file.transport.folder().filter(|_| file.machines.is_none());
+            hazards.extend(folder.and_then(hazards::of_certificates));
             status.postgres = Some(database);
             oldest = base.and_then(|base| {
                 RestorePoints::since(&directory.join(RESTORE_POINTS_FILE), Lsn::new(base))
@@ -173,6 +178,7 @@ impl Monitor {
             server_warnings.extend(last.order_warning.clone());
             server_warnings.extend(last.configuration.warning().map(Into::into));
             server_warnings.extend(last.notice.iter().map(ToString::to_string));
+            server_warnings.extend(hazards);
             status.region = reports.region().filter(|_| status.writer.up);
         }
         let archived = status.archive.as_ref().and_then(|archive| archive.oldest);
@@ -273,6 +279,9 @@ impl Monitor {
             stored_bytes,
             mirror_bytes,
             backtrack_epoch,
+            failover_time: Some(
+                reports.failovers.last().map_or(0, |last| last.time_ms.unsigned_abs() / 1000),
+            ),
         }
     }
 
@@ -355,6 +364,7 @@ fn remote_database(
         stored_bytes: None,
         mirror_bytes: None,
         backtrack_epoch: None,
+        failover_time: None,
     })
 }
 

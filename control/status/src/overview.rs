@@ -1,5 +1,6 @@
 //! What an operator reads first: the verdict, what to do about it, and the main facts.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::net::SocketAddr;
 
@@ -8,6 +9,7 @@ use quorate_core::quorum::QuorumSet;
 use quorate_postgres::USER;
 use quorate_runtime::hosts;
 use quorate_spec::locate::ClusterDir;
+use quorate_spec::reports::Failover;
 use quorate_spec::restore::{rounded_age, wal_position};
 use quorate_spec::{free_space, started_backup};
 use quorate_volume::cluster_file::ClusterFile;
@@ -15,10 +17,10 @@ use quorate_wire::memory::Memory;
 use serde::{Deserialize, Serialize};
 
 use crate::cluster_status::{ClusterStatus, NodeStatus};
-use crate::health::{ServerState, Severity};
+use crate::health::{DatabaseHealth, PRIMARY, ServerState, Severity};
 use crate::openings;
 
-/// How many finished operations are shown.
+/// How many finished operations are shown, and how many failovers.
 const OPERATIONS_MAX: usize = 3;
 
 /// The advice if there is no better one.
@@ -38,6 +40,8 @@ pub struct Overview {
     pub version: Option<String>,
     /// The major version of PostgreSQL.
     pub postgres_version: Option<u32>,
+    /// The full version of each server that responds: `primary`, and the replicas by their names.
+    pub server_versions: BTreeMap<String, String>,
     /// For how long the primary has been running.
     pub uptime_seconds: Option<u64>,
     /// The WAL position that it has flushed.
@@ -56,6 +60,8 @@ pub struct Overview {
     pub history: Option<String>,
     /// The settings that change with the next start of the primary.
     pub pending_restart: Vec<String>,
+    /// The last failovers, newest first.
+    pub failovers: Vec<Failover>,
     /// The running and the last operations, newest first.
     pub operations: Vec<OperationSummary>,
 }
@@ -84,6 +90,9 @@ impl Overview {
             },
             reason: status.verdict.message.clone(),
             advice: (status.verdict.severity != Severity::Good).then(|| advice(status)),
+            server_versions: (database.into_iter().flat_map(DatabaseHealth::servers))
+                .filter_map(|(name, server)| Some((name.into(), server.version.clone()?)))
+                .collect(),
             uptime_seconds: vitals.map(|own| (own.time_ms / 1000).saturating_sub(own.start_time)),
             wal_position: vitals.map(|vitals| wal_position(vitals.wal_position)),
             transactions: vitals.map(|vitals| vitals.transactions),
@@ -119,6 +128,7 @@ impl Overview {
         self.history = history.reduce(|state, place| format!("{state}, {place}"));
         let primary = reports.last_server().map(|server| server.report).unwrap_or_default();
         self.postgres_version = primary.major();
+        self.failovers = reports.failovers.iter().rev().cloned().collect();
         self.pending_restart.clone_from(&primary.configuration.pending_restart);
         if primary.configuration.warning().is_some() && self.advice.as_deref() == Some(SEE_LOGS) {
             self.advice = Some("`quorate pg status` shows the cause".into());
@@ -157,9 +167,16 @@ impl Overview {
         let join = |parts: Vec<Option<String>>| {
             parts.into_iter().flatten().reduce(|first, second| format!("{first}, {second}"))
         };
+        let release = self.server_versions.get(PRIMARY).cloned();
+        let others = self.server_versions.iter().filter(|(_, own)| Some(*own) != release.as_ref());
+        let others = join(others.map(|(name, own)| Some(format!("{own} on {name}"))).collect());
+        let release = release.or(self.postgres_version.map(|major| major.to_string()));
+        let failover = |own: &Failover| Some(format!("to {} ({})", own.writer, ago(own.time_ms)));
+        let failovers = join(self.failovers.iter().take(OPERATIONS_MAX).map(failover).collect());
         let version = join(vec![
             self.version.as_ref().map(|version| format!("Quorate {version}")),
-            self.postgres_version.map(|major| format!("PostgreSQL {major}")),
+            release.map(|release| format!("PostgreSQL {release}")),
+            others,
             self.uptime_seconds.map(|seconds| format!("up {}", rounded_age(seconds))),
             self.wal_position.as_ref().map(|position| format!("WAL at {position}")),
         ]);
@@ -176,6 +193,7 @@ impl Overview {
             ("Backup", self.backup.clone()),
             ("History", self.history.clone()),
             ("Pending", pending.map(|names| format!("a restart, for {names}"))),
+            ("Failovers", failovers),
             ("Operations", operations),
         ];
         facts.into_iter().filter_map(|(label, text)| Some((label, text?))).collect()
@@ -255,10 +273,12 @@ impl fmt::Display for OperationSummary {
         let state = if is_rolled_back { "rolled back" } else { &self.state };
         let kind = self.kind.replace("pause_", "pause or resume ").replace('_', " ");
         write!(out, "{kind} {state}")?;
-        let Some(started) = self.started_ms else { return Ok(()) };
-        let seconds = (quorate_backup::now() - started).max(0).unsigned_abs() / 1000;
-        write!(out, " ({} ago)", rounded_age(seconds))
+        self.started_ms.map_or(Ok(()), |started| write!(out, " ({})", ago(started)))
     }
+}
+
+fn ago(time_ms: i64) -> String {
+    format!("{} ago", rounded_age((quorate_backup::now() - time_ms).max(0).unsigned_abs() / 1000))
 }
 
 impl fmt::Display for Overview {

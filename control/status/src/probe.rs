@@ -42,15 +42,29 @@ const MESSAGE_BYTES_MAX: usize = 64 << 10;
 /// Version 3.0 of the frontend protocol.
 const PROTOCOL: [u8; 4] = [0, 3, 0, 0];
 
-/// Returns the fields of [`Vitals`]. Quorate's own sessions do not count as connections.
-const QUERY: &str = "select pg_wal_lsn_diff(case when pg_is_in_recovery() then \
-    pg_last_wal_replay_lsn() else pg_current_wal_flush_lsn() end, '0/0'), \
-    extract(epoch from pg_postmaster_start_time())::bigint, \
-    (extract(epoch from clock_timestamp()) * 1000)::bigint, \
-    (select sum(pg_stat_get_db_xact_commit(oid) + pg_stat_get_db_xact_rollback(oid)) \
-    from pg_database), count(*), count(*) filter (where state = 'active') \
-    from pg_stat_get_activity(null) \
-    where backend_type = 'client backend' and pg_get_userbyid(usesysid) <> current_user";
+/// Returns the fields of [`Vitals`], and the version. Quorate's own sessions do not count.
+const QUERY: &str = "
+    select position, extract(epoch from pg_postmaster_start_time())::bigint,
+        (extract(epoch from clock_timestamp()) * 1000)::bigint,
+        (select sum(pg_stat_get_db_xact_commit(oid) + pg_stat_get_db_xact_rollback(oid))
+            from pg_database),
+        sessions.*, current_setting('max_connections'),
+        (select max(greatest(age(datfrozenxid), mxid_age(datminmxid))) from pg_database
+            where datconnlimit <> -2),
+        slots.*, split_part(current_setting('server_version'), ' ', 1)
+    from pg_wal_lsn_diff(case when pg_is_in_recovery() then pg_last_wal_replay_lsn()
+            else pg_current_wal_flush_lsn() end, '0/0') position,
+        (select count(*), count(*) filter (where state = 'active'),
+                count(*) filter (where wait_event_type = 'Lock'),
+                greatest(extract(epoch from now() - min(xact_start))::bigint, 0)
+            from pg_stat_get_activity(null)
+            where backend_type = 'client backend' and pg_get_userbyid(usesysid) <> current_user
+        ) sessions,
+        lateral (select greatest(max(held), 0), count(*) filter (where not active
+                and held > pg_size_bytes(current_setting('max_wal_size')))
+            from (select active, position - pg_wal_lsn_diff(restart_lsn, '0/0') as held
+                from pg_get_replication_slots()) each_slot
+        ) slots";
 
 /// A server to probe.
 #[derive(Clone, Debug, Eq, Hash, PartialEq)]
@@ -80,13 +94,24 @@ pub(crate) struct Vitals {
     pub(crate) connections: u64,
     /// Client sessions that are running a statement.
     pub(crate) active_connections: u64,
+    /// Client sessions that are waiting for a lock.
+    pub(crate) blocked_connections: u64,
+    /// The age of the oldest transaction of a client, in seconds.
+    pub(crate) transaction_seconds: u64,
+    pub(crate) max_connections: u64,
+    /// The age of the oldest transaction ID or multixact ID that is not frozen.
+    pub(crate) transaction_id_age: u64,
+    /// The most WAL that a replication slot holds.
+    pub(crate) slot_bytes: u64,
+    /// Slots without a consumer that hold more than `max_wal_size`.
+    pub(crate) idle_slots: u64,
 }
 
 /// The outcome of a probe.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(crate) enum Reply {
-    /// The server ran the query.
-    Vitals(Vitals),
+    /// The server ran the query. It has this version.
+    Vitals(Vitals, String),
     /// The server asked for a password.
     Challenge,
     /// The server sent an error with this SQLSTATE.
@@ -190,14 +215,16 @@ fn local(server: &ServerAddress, proxy: Option<SocketAddr>) -> io::Result<Reply>
     let reply = match internal_role::probe(server, QUERY, &|| {
         clock.now() > Timestamp::new(ABANDON_AFTER)
     }) {
-        Ok(row) => Reply::Vitals(parse_row(&row).ok_or(ErrorKind::InvalidData)?),
+        Ok(row) => parse_row(&row).ok_or(ErrorKind::InvalidData)?,
         Err(PostgresError::Ended) => Reply::Timeout,
         Err(error) => match error.sqlstate() {
             Some(code) => Reply::Error(code.into()),
             None => Reply::Unreachable(error.to_string()),
         },
     };
-    let Some(proxy) = proxy.filter(|_| matches!(reply, Reply::Vitals(_))) else { return Ok(reply) };
+    let Some(proxy) = proxy.filter(|_| matches!(reply, Reply::Vitals(..))) else {
+        return Ok(reply);
+    };
     // The endpoint closes such a connection itself, and logs nothing. It sends an error only if it
     // is overloaded.
     let mut stream = connect(proxy)?;
@@ -281,17 +308,24 @@ fn error_reply(body: &[u8]) -> Reply {
 }
 
 /// Parses the answer to [`QUERY`].
-fn parse_row(row: &str) -> Option<Vitals> {
+fn parse_row(row: &str) -> Option<Reply> {
     let mut columns = row.split('|');
     let mut next = || columns.next()?.parse().ok();
-    Some(Vitals {
+    let vitals = Vitals {
         wal_position: next()?,
         start_time: next()?,
         time_ms: next()?,
         transactions: next()?,
         connections: next()?,
         active_connections: next()?,
-    })
+        blocked_connections: next()?,
+        transaction_seconds: next()?,
+        max_connections: next()?,
+        transaction_id_age: next()?,
+        slot_bytes: next()?,
+        idle_slots: next()?,
+    };
+    Some(Reply::Vitals(vitals, columns.next()?.into()))
 }
 
 #[cfg(test)]

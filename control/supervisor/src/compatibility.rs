@@ -190,10 +190,8 @@ pub(crate) fn own_sort_versions(context: &Context) -> Option<SortVersions> {
 /// Returns whether `machine` has the libraries with which this one's primary sorts text. It then
 /// does not matter which of them the database uses.
 pub(crate) fn sorts_alike(context: &Context, machine: &str) -> bool {
-    let versions = match context.peer(machine) {
-        Some(peer) => Inspection::SortVersions.ask(peer, RESPONSE_TIMEOUT).ok().flatten(),
-        None => own_sort_versions(context),
-    };
+    let versions = Inspection::SortVersions.ask_machine(context, machine, RESPONSE_TIMEOUT);
+    let versions: Option<SortVersions> = versions.ok().flatten();
     versions.is_some() && versions == own_report(context).versions
 }
 

@@ -23,6 +23,8 @@ pub(crate) struct Condition {
     pub(crate) witnessed: BTreeMap<Voter, Mark>,
     /// Why it does not use some of its node directories.
     pub(crate) disk_warnings: Vec<String>,
+    /// Which of its certificates expires soon.
+    pub(crate) expiry: Option<String>,
     /// Whether it has opened its copy of the backtrack history.
     pub(crate) can_copy_history: bool,
     /// The state of that history, if it is the keeper.

@@ -45,6 +45,8 @@ impl Cause for ConfigError {}
 pub struct ClusterConfig {
     /// The file that it was read from.
     pub path: PathBuf,
+    /// The contents of that file. A local cluster has none.
+    pub(crate) text: String,
     /// The volume.
     pub volume: VolumeId,
     /// The certificate directory.

@@ -7,11 +7,11 @@ use std::path::{Path, PathBuf};
 use std::str::FromStr;
 
 use quorate_operations::certificates;
-use quorate_proxy::certificate::CERTIFICATE_FILE;
+use quorate_proxy::certificate::{CERTIFICATE_FILE, is_users_own};
 use quorate_runtime::env::real::random;
 use quorate_runtime::hosts::{self, Host};
-use quorate_runtime::state_file;
 use quorate_runtime::tls::{AUTHORITY_FILE, FOLDER, VALID_FOR};
+use quorate_runtime::{state_file, user_file};
 use quorate_spec::database::{self, PASSWORD_FILE};
 use quorate_spec::database_settings::DatabaseSettings;
 use quorate_spec::fault::Fault;
@@ -25,8 +25,12 @@ use toml::Table;
 use crate::config::{ClusterConfig, FILE, parse};
 use crate::growth;
 
+/// The names of the two bundles.
+pub(crate) const SERVER: &str = "server";
+pub(crate) const OPERATOR: &str = "operator";
+
 /// The certificates of the machines. A supervisor uses the operator's for status and repair.
-const SERVER_FILES: &[&str] =
+pub(crate) const SERVER_FILES: &[&str] =
     &[AUTHORITY_FILE, "node.pem", "writer.pem", "reader.pem", "operator.pem", CERTIFICATE_FILE];
 
 /// A clone reads its pages with the reader's certificate.
@@ -107,17 +111,51 @@ pub fn run_from(
         bail!(Invalid, "{} does not list {name}", path.display();
             "add it to `client_names` there, so that renewed certificates have it too");
     }
-    let hosts = config.machines.iter().map(|machine| machine.host.to_string());
-    let further = config.client_names.iter().cloned();
-    let names = hosts.chain(further).chain(["localhost".into()]);
-    let names = std::collections::BTreeSet::from_iter(names).into_iter().collect();
+    keep_own_certificate(directory).map_err(failed)?;
+    let names = if has_own_certificate(directory) { Vec::new() } else { endpoint_names(&config) };
     let folder = directory.join(FOLDER);
     certificates::issue(&folder, config.volume, &CertifiedRole::ALL, names, VALID_FOR)?;
     database::create_password(directory).map_err(failed)?;
     StatusToken::in_directories([directory]).provide().map_err(failed)?;
-    let server = bundle(directory, "server", SERVER_FILES).map_err(failed)?;
-    let operator = bundle(directory, "operator", OPERATOR_FILES).map_err(failed)?;
+    let [server, operator] = write_bundles(directory).map_err(failed)?;
     Ok(Configured { config, server, operator })
+}
+
+/// Returns the names by which clients reach the endpoints.
+pub(crate) fn endpoint_names(config: &ClusterConfig) -> Vec<String> {
+    let hosts = config.machines.iter().map(|machine| machine.host.to_string());
+    let names = hosts.chain(config.client_names.iter().cloned()).chain(["localhost".into()]);
+    std::collections::BTreeSet::from_iter(names).into_iter().collect()
+}
+
+pub(crate) fn has_own_certificate(directory: &Path) -> bool {
+    let pem = user_file::read(&directory.join(FOLDER).join(CERTIFICATE_FILE));
+    pem.is_ok_and(|pem| is_users_own(&pem))
+}
+
+/// Takes over a certificate of the user's own from the bundle, unless `directory` has a later one.
+pub(crate) fn keep_own_certificate(directory: &Path) -> std::io::Result<()> {
+    let server = directory.join(SERVER);
+    let [own, bundled] = [directory, &server].map(|path| path.join(FOLDER).join(CERTIFICATE_FILE));
+    // Without a certificate, the user asks for one of Quorate's again.
+    if own.exists()
+        && has_own_certificate(&server)
+        && (!has_own_certificate(directory) || is_edited_later(&bundled, &own))
+    {
+        state_file::store_private(&own, fs::read(bundled)?)?;
+    }
+    Ok(())
+}
+
+/// Returns whether the `copy` of a file differs from its `original`, and was written after it.
+pub(crate) fn is_edited_later(copy: &Path, original: &Path) -> bool {
+    let modified = |path: &Path| path.metadata().and_then(|file| file.modified()).ok();
+    modified(copy) > modified(original) && fs::read(copy).ok() != fs::read(original).ok()
+}
+
+/// Returns the bundles for the machines and for operators, after it has brought them up to date.
+pub(crate) fn write_bundles(directory: &Path) -> std::io::Result<[PathBuf; 2]> {
+    Ok([bundle(directory, SERVER, SERVER_FILES)?, bundle(directory, OPERATOR, OPERATOR_FILES)?])
 }
 
 /// Returns the volume of the cluster in the directory `local`, and its settings as tables.
@@ -134,7 +172,11 @@ fn inherit(local: &Path) -> Result<(VolumeId, String)> {
     let mut database = Table::try_from(DatabaseSettings { secondary: false, ..settings })?;
     database.retain(|_, value| value.as_array().is_none_or(|list| !list.is_empty()));
     let mut tables = Table::new();
-    tables.extend(["compute", "backup"].into_iter().filter_map(|key| database.remove_entry(key)));
+    tables.extend(
+        ["compute", "backup", "postgresql"]
+            .into_iter()
+            .filter_map(|key| database.remove_entry(key)),
+    );
     tables.insert("database".into(), database.into());
     let ports = [("postgres", file.postgres), ("read_only", file.read_only)].into_iter();
     let ports = BTreeMap::from_iter(ports.filter_map(|(key, at)| Some((key, at?.port()))));
@@ -182,8 +224,7 @@ fn generate(
     };
     let labels: std::collections::BTreeSet<_> = machines.iter().filter_map(label).collect();
     let mut text = format!(
-        "# The machines of a Quorate cluster. After a change, run `quorate configure` without\n\
-         # hosts, copy the bundles again, and restart one machine at a time.\n\
+        "# The machines of a Quorate cluster. After a change, run `quorate apply`.\n\
          volume = \"{volume}\"\n"
     );
     if !client_names.is_empty() {

@@ -85,6 +85,8 @@ pub(crate) struct Context {
     /// The ports that it has chosen for replacement nodes.
     pub(crate) ports: Mutex<Vec<ReservedPort>>,
     pub(crate) backtracks: backtrack::Shared,
+    /// Whether the supervisor is to start again once it has shut down.
+    pub(crate) is_restarting: AtomicBool,
     observer: Observer,
     /// Whether the last attempt to write the directory failed.
     is_stale: AtomicBool,
@@ -153,6 +155,7 @@ impl Context {
             ports: Mutex::default(),
             backtracks: backtrack::Shared::default(),
             observer,
+            is_restarting: AtomicBool::new(false),
             is_stale: AtomicBool::new(false),
             has_files: AtomicBool::new(false),
             inbox,
@@ -245,12 +248,18 @@ impl Context {
     pub(crate) fn write_directory(&self) {
         let may_read = !compatibility::forbids_replicas(self, &self.own.name);
         self.board.assign(|| {
-            let mut settings =
-                directory::active_settings(&self.config, &self.store.chosen()?.value);
+            let metadata = &self.store.chosen()?.value;
+            let mut settings = directory::active_settings(&self.config, metadata);
             settings.standby_reads &= may_read;
             let file = self.cluster_file()?;
             let spec = InstanceSpec::new(settings, &self.real_directory, Some(&file));
-            Some((InstanceSpec { listen: self.config.remote_listen, ..spec }, file))
+            let spec = InstanceSpec {
+                listen: self.config.remote_listen,
+                replica_restarts: metadata.replica_restarts.unwrap_or_default(),
+                expects_restart: metadata.rollout.iter().any(|own| own.expects_restart(metadata)),
+                ..spec
+            };
+            Some((spec, file))
         });
         let mut directory = self.directory.lock();
         let is_open = !directory.is_closed && self.disks.root().is_ok();

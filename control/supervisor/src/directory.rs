@@ -104,7 +104,7 @@ pub(crate) fn active_settings(config: &ClusterConfig, metadata: &Metadata) -> Da
     DatabaseSettings { compute, ..usable_settings(config) }
 }
 
-fn usable_settings(config: &ClusterConfig) -> DatabaseSettings {
+pub(crate) fn usable_settings(config: &ClusterConfig) -> DatabaseSettings {
     let mut database = config.database.clone();
     // A storage machine may have less memory, which would make the file invalid.
     database.memory.take_if(|size| parse_memory(&size.to_string()).is_err());

@@ -80,6 +80,13 @@ pub(crate) fn init(owner: &Owner, task: &Task) -> Result<()> {
     let is_over = || is_open() || dir.reports().new_problem(&earlier).is_some();
     let waited = waiting::for_primary(dir, notify, is_over);
     if is_open() {
+        if context.config.restore.is_some() {
+            database::apply_password(dir)?;
+            notify(
+                "all passwords and access rules are those of the restore point, but `postgres` has \
+                 the one in postgres.password",
+            );
+        }
         return Ok(());
     }
     let problem = dir.reports().problems().pop_first().map(|(_, problem)| problem);

@@ -5,8 +5,10 @@ use std::time::Duration;
 use quorate_api::ApiError;
 use quorate_api::route::{Call, Route};
 use quorate_operations::api::to_json;
+use quorate_operations::apply::Files;
 use quorate_operations::upgrade::UpgradeRequest;
 use quorate_postgres::Programs;
+use quorate_postgres::configuration::Trial;
 use quorate_postgres::requirements::Requirements;
 use quorate_spec::fault::Fault;
 use quorate_spec::{Result, fault};
@@ -15,6 +17,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
+use crate::apply::{bundle, restart};
 use crate::context::Context;
 use crate::peers::Peer;
 use crate::{backup_access, compatibility};
@@ -34,6 +37,12 @@ pub(crate) enum Inspection {
     Programs(UpgradeRequest),
     /// With which libraries a replica would sort text.
     SortVersions,
+    /// What these files of a bundle would change, if it can run with them.
+    Bundle(Files),
+    /// Why PostgreSQL would not start with this configuration, if so.
+    Trial(Trial),
+    /// How far it is with the rollout of these files.
+    Rollout(Files),
 }
 
 impl Inspection {
@@ -45,12 +54,30 @@ impl Inspection {
         peer.client.call(Route::PeerPrograms, &Call::with(self), limit)
     }
 
+    /// Asks the `machine`, which may be this one.
+    pub(crate) fn ask_machine<T: DeserializeOwned>(
+        self,
+        context: &Context,
+        machine: &str,
+        limit: Duration,
+    ) -> Result<T> {
+        match context.peer(machine) {
+            Some(peer) => Ok(self.ask(peer, limit)?),
+            None => Ok(serde_json::from_value(self.answer(context)?)?),
+        }
+    }
+
     pub(crate) fn answer(self, context: &Context) -> Result<Value> {
         match self {
             Self::Backup(volume) => to_json(backup_access::open(context, volume)?),
             Self::Requirements(requirements) => to_json(compatibility::inspect(&requirements)),
             Self::Programs(upgrade) => to_json(available_version(&upgrade)),
             Self::SortVersions => to_json(compatibility::own_sort_versions(context)),
+            Self::Bundle(files) => to_json(bundle::inspect(context, &files)?),
+            Self::Trial(trial) => {
+                to_json(trial.failure(&bundle::programs(context)?, &context.runtime)?)
+            }
+            Self::Rollout(files) => to_json(restart::state(context, &files)?),
         }
     }
 }

@@ -9,6 +9,7 @@
 //!   needs.
 #![forbid(unsafe_code)]
 
+pub mod apply;
 mod autoscaler;
 mod backup_access;
 mod compatibility;
@@ -22,6 +23,7 @@ mod disk_watch;
 mod disks;
 mod endpoints;
 pub mod events;
+mod failovers;
 mod growth;
 mod halt;
 mod healing;

@@ -15,13 +15,14 @@ use quorate_spec::regions::RegionList;
 use quorate_spec::superseding::SupersedingRegions;
 
 use crate::context::Context;
+use crate::failovers::FailoverWatch;
 use crate::identity::is_foreign;
 use crate::metadata::{Metadata, Node, node_name, node_port};
 use crate::operations::Operator;
 use crate::restore_points::{self, Cursor};
 use crate::store::Update;
 use crate::supervisor::Message;
-use crate::{growth, nodes, promotion, replicas};
+use crate::{apply, growth, nodes, promotion, replicas};
 
 /// How many discarded ranges the metadata keeps. The restore point files keep all.
 const DISCARDED_MAX: usize = 32;
@@ -34,6 +35,7 @@ pub(crate) struct Maintenance {
     searched: Option<(u64, u64)>,
     /// The changes of `pg_hba.conf` that have been logged.
     hba_changes: Vec<String>,
+    failovers: FailoverWatch,
 }
 
 /// Adds what only this machine knows to the metadata, if there is any.
@@ -88,7 +90,13 @@ fn update_if_changed(context: &Context, change: &dyn Fn(&mut Metadata)) -> Resul
 impl Maintenance {
     pub(crate) fn new() -> Self {
         let followed = Default::default();
-        Self { clock: Clock::start(), followed, searched: None, hba_changes: Vec::new() }
+        Self {
+            clock: Clock::start(),
+            followed,
+            searched: None,
+            hba_changes: Vec::new(),
+            failovers: FailoverWatch::default(),
+        }
     }
 
     pub(crate) fn run(mut self, operator: &Operator, rounds: &Receiver<Vec<Chore>>) {
@@ -125,7 +133,9 @@ impl Maintenance {
                 let recorded = nodes::record_logs(context);
                 context.write_directory();
                 self.log_hba_changes(context);
-                let mut results = vec![recorded, share_local_state(context)];
+                let mut results =
+                    vec![recorded, share_local_state(context), apply::follow(context)];
+                results.push(self.failovers.record(context));
                 operator.settle();
                 results.extend((!context.is_alone()).then(|| self.share_restore_points(context)));
                 results

@@ -12,10 +12,12 @@ use quorate_runtime::hosts::Host;
 use quorate_spec::compute::ComputeSettings;
 use quorate_spec::region_founding::RegionFounding;
 use quorate_spec::regions::RegionList;
+use quorate_spec::reports::Failover;
 use quorate_spec::superseding::SupersedingRegions;
 use quorate_wire::config::{DEFAULT_GROUP_PAGES, GROUP_PAGES};
 use serde::{Deserialize, Serialize};
 
+use crate::apply::rollout::Rollout;
 use crate::config::{ClusterConfig, Machine};
 use crate::halt::Halt;
 
@@ -85,6 +87,15 @@ pub(crate) struct Metadata {
     /// The replica that a switchover has named.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) promoted: Option<String>,
+    /// The last change of the configuration, until every machine has it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) rollout: Option<Rollout>,
+    /// How many restarts of all replicas have been ordered.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) replica_restarts: Option<u64>,
+    /// The last failovers, oldest first.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) failovers: Vec<Failover>,
     /// The fields of later versions, which an update during a rolling upgrade must keep.
     #[serde(flatten)]
     unknown: serde_json::Map<String, serde_json::Value>,

@@ -175,7 +175,7 @@ fn server_needs(config: &ClusterConfig, own: &Machine) -> [Finding; 3] {
     ]
 }
 
-fn certificates(config: &ClusterConfig) -> Result<CheckVerdict> {
+pub(crate) fn certificates(config: &ClusterConfig) -> Result<CheckVerdict> {
     let roles = [CertifiedRole::Node, CertifiedRole::Writer, CertifiedRole::Operator];
     for role in roles {
         config.credentials(role).map_err(|text| fault!(Denied, "{text}"))?;
@@ -193,13 +193,13 @@ fn certificates(config: &ClusterConfig) -> Result<CheckVerdict> {
     let days = (expiry - wall_time() / 1000).max(0) / 86_400;
     Ok(if days < EXPIRY_DAYS_MIN {
         CheckVerdict::Warning(fault!(Denied, "{file} has {days} days left";
-            "run `quorate configure` without hosts, and install the new bundles"))
+            "run `quorate configure` without hosts, and then `quorate apply`"))
     } else {
         CheckVerdict::Ok { detail: format!("valid for {days} days") }
     })
 }
 
-fn settings(config: &ClusterConfig, own: &Machine) -> Result<CheckVerdict> {
+pub(crate) fn settings(config: &ClusterConfig, own: &Machine) -> Result<CheckVerdict> {
     let memory = config.database.memory.map(|size| parse_memory(&size.to_string()));
     memory.transpose().map_err(|error| fault!(Invalid, "invalid `memory`: {error}"))?;
     let capacity = Capacity::of_machine();

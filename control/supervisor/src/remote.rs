@@ -14,10 +14,11 @@ use quorate_backup::settings::BackupSettings;
 use quorate_operations::api::Session;
 use quorate_operations::clone::{self, CloneEvent, CloneSource};
 use quorate_operations::{API_PORT_FILE, HistoryLink};
-use quorate_postgres::{USER, psql};
+use quorate_postgres::psql;
 use quorate_runtime::clock::{Clock, Timestamp};
 use quorate_runtime::state_file;
 use quorate_runtime::tls::AUTHORITY_FILE;
+use quorate_spec::connection::Connection;
 use quorate_spec::fault::{Fault, FaultCode};
 use quorate_spec::locate::ClusterDir;
 use quorate_spec::{Result, fault};
@@ -98,23 +99,17 @@ impl ClusterConfig {
         (|| self.session()).retry(pauses).when(may_retry).call().map(drop)
     }
 
-    /// Returns a libpq connection string for the read-write endpoints of all machines that are not
-    /// optional.
+    /// Returns a connection to an endpoint of all machines that are not optional.
     #[must_use]
-    pub fn connection_string(&self) -> String {
+    pub fn connection(&self, is_read_only: bool) -> Connection {
         let optional = &self.repair.optional;
         let servers = self.machines.iter().filter(|machine| machine.runs_postgres());
         let (optional, required): (Vec<_>, Vec<_>) =
             servers.partition(|machine| optional.contains(&machine.name));
         let listed = if required.is_empty() { optional } else { required };
-        let hosts: Vec<String> = listed.iter().map(|machine| machine.host.to_string()).collect();
-        let (hosts, port) = (hosts.join(","), self.ports.postgres);
-        let authority = self.certificates.join(AUTHORITY_FILE).display().to_string();
-        let authority = authority.replace('\\', "\\\\").replace('\'', "\\'");
-        format!(
-            "host={hosts} port={port} user={USER} connect_timeout=10 sslmode=verify-full \
-             sslrootcert='{authority}'"
-        )
+        let hosts = listed.iter().map(|machine| machine.host.to_string()).collect();
+        let port = if is_read_only { self.ports.read_only } else { self.ports.postgres };
+        Connection::new(hosts, port, self.certificates.join(AUTHORITY_FILE))
     }
 
     /// Returns a `psql` command for an endpoint of a machine that responds.

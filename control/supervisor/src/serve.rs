@@ -3,23 +3,27 @@
 use std::fs::DirBuilder;
 use std::io::ErrorKind;
 use std::os::unix::fs::DirBuilderExt;
+use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use quorate_instance::priority;
 use quorate_runtime::config_file;
 use quorate_spec::cluster::lock::ClusterLock;
-use quorate_spec::fault::FaultCode;
-use quorate_spec::{Result, bail, fault, privacy, state_files};
+use quorate_spec::fault::{Fault, FaultCode};
+use quorate_spec::{Result, bail, fault, logs, privacy, state_files};
 use quorate_status::http;
 use runtime_lock::RuntimeLock;
 use serde::{Deserialize, Serialize};
 
+use crate::apply::restart;
 use crate::config::{ClusterConfig, Machine};
 use crate::context::runtime_directory;
 use crate::endpoints::{self, ClientSockets};
 use crate::events::{Observer, SupervisorEvent};
-use crate::supervisor::{ChildLogs, Spec, Supervisor};
+use crate::supervisor::{ChildLogs, Spec, Supervisor, own_executable};
 use crate::{directory, growth, preflight, replicas};
 
 mod runtime_lock;
@@ -61,6 +65,45 @@ impl Owner {
 /// Runs the machine until SIGINT, SIGTERM or SIGHUP. Fails if it cannot start, or if its primary
 /// does not shut down cleanly.
 pub fn run(options: &ServeOptions) -> Result<()> {
+    // A package may replace the program from now on.
+    own_executable()?;
+    let started = start(options);
+    if restart::conclude(&options.directory, &options.config, started.as_ref().err()) {
+        return Err(start_again(options));
+    }
+    let (supervisor, _locks) = started?;
+    let context = Arc::clone(&supervisor.operator.context);
+    let machine = &context.own.name;
+    tracing::info!(machine, volume = %context.config.volume, "machine started");
+    let outcome = supervisor.run().and_then(|shutdown| shutdown.check_primary());
+    if context.is_restarting.load(Ordering::SeqCst) {
+        tracing::info!(
+            machine,
+            error = outcome.err().map(tracing::field::display),
+            "machine restarting"
+        );
+        return Err(start_again(options));
+    }
+    let outcome = outcome.inspect(|()| replicas::withdraw(&context));
+    tracing::info!(machine, "machine stopped");
+    outcome
+}
+
+/// Replaces this process by the program that is installed now. Returns only if that fails.
+fn start_again(options: &ServeOptions) -> Fault {
+    let error = own_executable().map_or_else(std::convert::identity, |program| {
+        let mut command = Command::new(program);
+        command.arg("serve").arg("--config").arg(&options.config);
+        command.arg("--dir").arg(&options.directory).args(&options.log_arguments);
+        command.args(options.machine.iter().map(|name| format!("--machine={name}")));
+        logs::flush();
+        command.args(options.exit_with_parent.then_some("--leashed")).exec()
+    });
+    Fault::of(&error).context("cannot restart the machine")
+}
+
+/// Returns the supervisor, and the locks that must outlast it.
+fn start(options: &ServeOptions) -> Result<(Supervisor, (ClusterLock, Option<RuntimeLock>))> {
     let config = ClusterConfig::load(&options.config)?;
     let own = config.select(options.machine.as_deref())?.clone();
     let directory = std::path::absolute(&options.directory)?;
@@ -73,8 +116,8 @@ pub fn run(options: &ServeOptions) -> Result<()> {
         Err(error)
     })?;
     let grows = config.repair.grow_from.as_ref() == Some(&own.name);
-    let _lock = claim(&directory, &config, &own, grows)?;
-    let _runtime_lock = RuntimeLock::take(&runtime)?;
+    let lock = claim(&directory, &config, &own, grows)?;
+    let runtime_lock = RuntimeLock::take(&runtime)?;
     privacy::close_or_warn(&directory);
     privacy::claim_runtime(&runtime)?;
     directory::install(&directory, &config)?;
@@ -100,13 +143,7 @@ pub fn run(options: &ServeOptions) -> Result<()> {
         observer: Observer(Box::new(SupervisorEvent::log)),
     })?;
     supervisor.api.publish()?;
-    let context = Arc::clone(&supervisor.operator.context);
-    let machine = &context.own.name;
-    tracing::info!(machine, volume = %context.config.volume, "machine started");
-    let outcome = supervisor.run().and_then(|shutdown| shutdown.check_primary());
-    let outcome = outcome.inspect(|()| replicas::withdraw(&context));
-    tracing::info!(machine, "machine stopped");
-    outcome
+    Ok((supervisor, (lock, runtime_lock)))
 }
 
 /// Checks that `directory` is new or belongs to this machine, and returns whether it does belong.

@@ -107,7 +107,7 @@ impl Operator {
                 HALT: context.halt(),
                 HISTORY: history::roster(context).map(|roster| roster.keeper),
             })),
-            Route::Description | Route::Regions => query(&context.dir, route),
+            Route::Description | Route::Regions | Route::Queries => query(&context.dir, route),
             Route::Status | Route::Members | Route::Postgres | Route::Replicas => self.query(route),
             Route::Import => match context.peer(context.coordinator()) {
                 Some(peer) if !call.is_forwarded => Ok(forward(peer, route, call)?),

@@ -5,7 +5,7 @@ use std::sync::{Arc, mpsc};
 use std::time::Duration;
 use std::{fs, io, mem, thread};
 
-use backon::{BlockingRetryable, ConstantBuilder};
+use backon::{BlockingRetryable, ExponentialBuilder};
 use parking_lot::Mutex;
 use quorate_api::client::Client;
 use quorate_api::route::{Call, Route};
@@ -32,8 +32,11 @@ const VOTE_TIMEOUT: Duration = Duration::from_secs(3);
 /// For how long an update is attempted.
 const UPDATE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The pause between attempts is at random up to twice this, so that one proposer wins.
+/// The first pause between attempts is at random up to twice this, so that one proposer wins.
 const PAUSE: Duration = Duration::from_millis(40);
+
+/// It doubles up to this, because an attempt on a busy machine outlasts a short pause.
+const PAUSE_MAX: Duration = Duration::from_millis(640);
 
 /// An update of the metadata. An attempt that seems to fail may take effect, so `change` must have
 /// no further effect when it is applied again.
@@ -165,7 +168,8 @@ impl Store {
                 )
             })
         };
-        let pauses = ConstantBuilder::new().with_delay(PAUSE).with_jitter().without_max_times();
+        let pauses = ExponentialBuilder::new().with_min_delay(PAUSE).with_max_delay(PAUSE_MAX);
+        let pauses = pauses.with_jitter().without_max_times();
         let is_timely = |_: &_| clock.now() <= Timestamp::new(UPDATE_TIMEOUT);
         let entry = attempt.retry(pauses).when(is_timely).call()?;
         let metadata = entry.value.clone();

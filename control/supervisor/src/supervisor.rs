@@ -3,6 +3,7 @@
 
 use std::net::{SocketAddr, TcpListener};
 use std::path::PathBuf;
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, mpsc};
 use std::time::Duration;
 use std::{fs, io, thread};
@@ -54,6 +55,9 @@ pub(crate) use periodic::Periodic;
 
 /// How often to check for killed writers that are stuck on their own mount.
 const STUCK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// How often the certificates are read for their expiry.
+const EXPIRY_INTERVAL: Duration = Duration::from_secs(10);
 
 /// All that a supervisor runs with.
 pub(crate) struct Spec {
@@ -176,7 +180,10 @@ impl Supervisor {
     pub(crate) fn run(self) -> Result<Shutdown> {
         let context = &*self.operator.context;
         let _watching = quorate_instance::shared_mirror::watch_disk(&context.dir.directory);
+        let stop = Arc::clone(&self.host.stop);
         let shutdown = self.host.run(self.driver);
+        // A request to stop overrules a restart.
+        context.is_restarting.fetch_and(!stop.is_over(), Ordering::SeqCst);
         drop(self.autoscaler);
         if shutdown.is_ok() {
             let _ = fs::remove_file(&self.api.0);
@@ -251,6 +258,11 @@ fn join_machines(context: &Arc<Context>, mut disks: DiskWatch) -> io::Result<Vec
         workers.push(priority::raised(|| Periodic::spawn("peer", RETRY_INTERVAL, follow))?);
     }
     workers.push(compatibility::watch(context)?);
+    let own = Arc::clone(context);
+    workers.push(Periodic::spawn("expiry", EXPIRY_INTERVAL, move || {
+        let expiry = quorate_status::hazards::of_certificates(&own.config.certificates);
+        own.condition.lock().expiry = expiry;
+    })?);
     workers.extend(history::start(context)?);
     Ok(workers)
 }

@@ -243,6 +243,7 @@ fn describe(
     let backtrack_window_lsns = file.backtrack_window_lsns.try_into().ok();
     let config = ClusterConfig {
         path: directory.join(config::FILE),
+        text: String::new(),
         volume: file.volume(),
         certificates: directory.join(FOLDER),
         client_names: Vec::new(),

@@ -63,6 +63,7 @@ impl Warnings {
 fn of_machine(context: &Context, state: &MachineState) -> Vec<String> {
     let MachineState { name, condition, report, .. } = state;
     let mut warnings = condition.disk_warnings.clone();
+    warnings.extend(condition.expiry.iter().map(|expiry| format!("on `{name}`, {expiry}")));
     if condition.is_disk_full() {
         warnings.push(format!("the data disk of `{name}` is full"));
     }

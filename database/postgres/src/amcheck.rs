@@ -8,7 +8,9 @@ use quorate_fs::pages::Pages;
 use quorate_runtime::clock::{Clock, Timestamp};
 
 use crate::sql::Session;
-use crate::{PORT, PostgresError, Programs, ServerAddress, datadir, doing, internal_role, job};
+use crate::{
+    PORT, PostgresError, Programs, ServerAddress, datadir, doing, internal_role, job, requirements,
+};
 
 /// Lists the databases with a prepared transaction, as JSON.
 const WITH_PREPARED: &str =
@@ -18,14 +20,26 @@ const WITH_PREPARED: &str =
 const NEXT_ROLLBACK: &str = "select format('rollback prepared %L', gid) from pg_prepared_xacts \
     where database = current_database() limit 1";
 
+/// Gives the functions of indexes the search path of a client. `amcheck` would run them without
+/// one.
+const SET_SEARCH_PATHS: &str = r#"
+    update pg_proc set proconfig = proconfig || concat_ws(', ',
+        coalesce((select line from pg_db_role_setting, unnest(setconfig) line
+            where setrole = 0 and line ~ '^search_path=.'
+                and setdatabase = (select oid from pg_database where datname = current_database())),
+            'search_path="$user", public'),
+        pronamespace::regnamespace)
+    where oid >= 16384 and probin is null and coalesce(proconfig::text, '') !~ 'search_path='
+        and provolatile = 'i'"#;
+
 /// No client uses the copy, so a lock that is not released at once never is.
 const LOCK_TIMEOUT: &str = "-c lock_timeout=60s";
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Checks all databases of the server on `files`, whose socket is in `sockets`. It installs the
-/// extension `amcheck` in each and rolls back their prepared transactions, so the server must be a
-/// copy. `on_line` receives the progress.
+/// extension `amcheck` in each, alters their functions and rolls back their prepared transactions,
+/// so the server must be a copy. `on_line` receives the progress.
 ///
 /// # Errors
 /// [`PostgresError::Failed`] with the last findings if anything is corrupt.
@@ -37,6 +51,9 @@ pub fn run<P: Pages>(
     on_line: &mut dyn FnMut(&str),
 ) -> Result<(), PostgresError> {
     roll_back_prepared(server, is_over)?;
+    for database in requirements::databases(server, true)? {
+        Session::connect_to(server, &database, is_over)?.ask(SET_SEARCH_PATHS, is_over)?;
+    }
     let options = format!("{} {LOCK_TIMEOUT}", server.session_options());
     let mut command = datadir::programs_for(programs, files)?.job("pg_amcheck");
     command.env("PGOPTIONS", options).arg("--host").arg(&server.sockets);

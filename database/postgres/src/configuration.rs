@@ -8,18 +8,22 @@ use serde::{Deserialize, Serialize};
 
 use self::files::Part;
 use self::source::Served;
-use self::trial::Trial;
 use crate::settings::{self, SettingReset};
 use crate::sql::{Session, after};
 use crate::{PostgresError, Programs, ServerView};
 
+pub mod edit;
 pub(crate) mod fallback;
 pub(crate) mod files;
 pub(crate) mod keeper;
 pub(crate) mod kept;
+pub mod pending;
 pub(crate) mod references;
 pub(crate) mod source;
 pub(crate) mod trial;
+
+pub use self::trial::Trial;
+pub use crate::overrides::is_decided;
 
 /// How long a primary may take to send its files.
 const READ_TIMEOUT: Duration = Duration::from_secs(30);

@@ -221,6 +221,7 @@ pub(super) fn initdb(programs: &Programs, directory: &Path, owner: &str) -> Comm
 
 /// Runs `initdb` next to `data` and renames the result, so that a crash leaves no partial database.
 fn create(programs: &Programs, places: &ServerPaths, data: &Path) -> Result<(), PostgresError> {
+    programs.require_tested()?;
     let new = places.files.join("data.new");
     // Another user may have mounted the volume before.
     FileAccess::OWN

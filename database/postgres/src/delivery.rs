@@ -11,6 +11,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use serde::Deserialize;
 
 use super::server_notice::ServerNotice;
+use crate::drained_slots::SlotSessions;
 use crate::sql::{Session, after};
 use crate::storage::Storage;
 use crate::{PostgresError, SERVER_POLL, Server, datadir, internal_role, orphans};
@@ -27,15 +28,21 @@ from pg_stat_replication left join pg_replication_slots on active_pid = pid
 where usename is distinct from current_user and state in ('catchup', 'streaming')";
 
 /// Ends whatever may commit, except the consumers of the server's own slots. It restarts background
-/// workers after some seconds.
+/// workers after some seconds. The caller appends the sessions to spare.
 const END_WRITERS: &str = "select count(pg_terminate_backend(pid)) from pg_stat_activity \
     where pid <> pg_backend_pid() and backend_type <> 'walsender' \
     and (datid is not null or backend_type = 'logical replication launcher') \
     and pid not in (select pid from pg_stat_subscription join pg_subscription on oid = subid \
-    join pg_replication_slots on slot_name = subslotname where pid is not null)";
+    join pg_replication_slots on slot_name = subslotname where pid is not null) and pid <> all";
+
+/// Returns the end of the WAL. The checkpoint flushes asynchronous commits.
+const FLUSH: &str = "checkpoint; select pg_current_wal_flush_lsn()";
 
 /// How often a shutdown waits for the slots again, because a background worker has committed.
 const ROUNDS_MAX: usize = 10;
+
+/// How often a shutdown looks for slots that are behind only in position.
+const DRAIN_INTERVAL: Duration = Duration::from_secs(2);
 
 pub(crate) const LATE_COMMIT: &str = "a logical slot may lack a background worker's commit";
 
@@ -188,6 +195,7 @@ pub(crate) enum Confirmation {
 /// cannot be checked afterwards.
 pub(crate) fn await_slots(
     session: &Session,
+    others: &SlotSessions,
     timeout: Duration,
     is_over: &dyn Fn() -> bool,
 ) -> Result<Confirmation, PostgresError> {
@@ -195,9 +203,14 @@ pub(crate) fn await_slots(
     let slots = "from pg_replication_slots left join pg_stat_replication on active_pid = pid \
         where not temporary and slot_type = 'logical'";
     let new_transaction = || session.json::<u64>("select txid_current()", is_over);
+    let end_writers = &format!("{END_WRITERS}(array{:?}::int[])", others.pids);
+    let advance = |condition: &str, end: &str| {
+        let is_late = after(timeout);
+        others.advance(condition, end, &|| is_over() || is_late());
+    };
     for _ in 0..ROUNDS_MAX {
         let confirmed = new_transaction()?;
-        while session.ask(END_WRITERS, is_over)? != "0" {
+        while session.ask(end_writers, is_over)? != "0" {
             stall.check(None).map_err(|_| PostgresError::Late(timeout))?;
             thread::sleep(SERVER_POLL);
         }
@@ -206,15 +219,20 @@ pub(crate) fn await_slots(
         }
         let is_quiet =
             session.ask("select count(backend_xid) from pg_stat_activity", is_over)? == "0";
-        // The checkpoint flushes asynchronous commits.
-        let end = session.ask("checkpoint; select pg_current_wal_flush_lsn()", is_over)?;
+        let end = session.ask(FLUSH, is_over)?;
         let query = format!(
             "select to_json(array(
               select json_build_array(slot_name, confirmed_flush_lsn, active, write_lsn)
               {slots} and confirmed_flush_lsn < '{end}' order by slot_name))"
         );
+        advance("not active", &end);
+        let mut is_due = after(DRAIN_INTERVAL);
         loop {
-            session.ask(END_WRITERS, is_over)?;
+            session.ask(end_writers, is_over)?;
+            if is_due() {
+                advance("true", &end);
+                is_due = after(DRAIN_INTERVAL);
+            }
             let behind: Vec<(String, String, bool, Option<String>)> =
                 session.json(&query, is_over)?;
             if behind.is_empty() {
@@ -228,6 +246,8 @@ pub(crate) fn await_slots(
             thread::sleep(SERVER_POLL);
         }
         if is_quiet && new_transaction()? == confirmed + 1 {
+            // pg_upgrade would take that transaction for a change.
+            advance("not active", &session.ask(FLUSH, is_over)?);
             return Ok(Confirmation::Through(confirmed + 1));
         }
     }

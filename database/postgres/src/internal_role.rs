@@ -4,17 +4,21 @@
 //! passwords, privileges and timeouts. Clients cannot connect as that role, because the first
 //! `host` lines of `pg_hba.conf` reject it.
 
-use std::fs;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
+use std::{fs, thread};
 
 use crate::file_access::LineEdit;
 use crate::offline::Offline;
-use crate::sql::{MAKE, Session};
+use crate::sql::{Session, after};
 use crate::{
-    PORT, PostgresError, Programs, ServerAddress, USER, datadir, doing, prepend, put, socket,
+    PORT, PostgresError, Programs, SERVER_POLL, ServerAddress, USER, datadir, doing, prepend, put,
+    socket,
 };
 
-pub use crate::sql::ROLE;
+pub use crate::sql::{MAKE, ROLE};
+
+const RELOAD_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The first lines of `pg_hba.conf`. The first matching line applies.
 pub(super) const ACCESS: [&str; 2] =
@@ -155,4 +159,23 @@ pub fn set_password(server: &ServerAddress, password: &str) -> Result<(), Postgr
     // A verifier consists of base64, `$` and `:`, so it needs no quoting.
     let verifier = postgres_protocol::password::scram_sha_256(password.as_bytes());
     query(server, &format!("alter role {USER} password '{verifier}'")).map(drop)
+}
+
+/// Makes `server` reload its configuration, and waits until new sessions have that.
+///
+/// # Errors
+/// As [`query`].
+pub fn reload(server: &ServerAddress) -> Result<(), PostgresError> {
+    // The postmaster signals its children first, and takes no connection until it has finished.
+    let is_late = &after(RELOAD_TIMEOUT);
+    let session = Session::connect(server, is_late)?;
+    let loaded = || session.ask("select pg_conf_load_time()", is_late);
+    let before = loaded()?;
+    session.ask("select pg_reload_conf()", is_late)?;
+    // After an error in the settings, the time stays.
+    let is_futile = after(RELOAD_TIMEOUT / 10);
+    while loaded()? == before && !is_futile() {
+        thread::sleep(SERVER_POLL);
+    }
+    Ok(())
 }

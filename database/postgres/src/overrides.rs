@@ -124,6 +124,13 @@ pub(super) fn forced(role: Role, major: u32, data: &Path) -> Vec<String> {
     settings.chain([format!("data_directory={}", data.display())]).collect()
 }
 
+/// Returns whether a primary ignores the value that its files have for the setting `name`.
+#[must_use]
+pub fn is_decided(name: &str) -> bool {
+    let own = ["config_file", "data_directory", "port", "ssl", "unix_socket_directories"];
+    own.contains(&name) || OVERRIDES.iter().any(|own| own.name == name && own.primary.is_some())
+}
+
 /// Returns the names of all settings in which a replica may differ from its primary.
 pub(super) fn names() -> impl Iterator<Item = &'static str> {
     OVERRIDES.iter().map(|setting| setting.name).chain(COMPUTED)

@@ -29,7 +29,7 @@ use crate::storage::Storage;
 use crate::{
     DATA, DatabaseIdentity, MountedDatabase, PORT, PostgresError, Programs, READY, SERVER_POLL,
     STANDBY, Server, ServerPaths, activity, datadir, hba, internal_role, orphans, prefetch, put,
-    replication_settings, text_order, timelines,
+    replication_settings, restore_points, text_order, timelines,
 };
 
 /// How a primary is started.
@@ -196,11 +196,13 @@ impl Server {
         let import = ImportRecord::load(&database)?;
         let (import_role, standby) =
             import.as_ref().map_or(Ok((None, None)), |import| import.prepare(&database))?;
-        let system = ControlFile::read(&**files)?.system;
+        let control = ControlFile::read(&**files)?;
+        let (system, has_crashed) = (control.system, !control.has_stopped());
         let import_role = import_role.map(Into::into);
         places.reporter.update(|report| {
             report.database =
                 Some(DatabaseIdentity { major: programs.major(), system, import_role });
+            report.recovered_ms = has_crashed.then(restore_points::now);
             report.programs = programs.directory().display().to_string();
         });
         let site = Site { programs, places, storage: &**files };
@@ -314,7 +316,7 @@ impl<P: Pages> Startup<'_, P> {
         let spawn = Spawn { role: Role::Primary, epoch, port, access, settings, has_size };
         let mut server = Server::spawn(programs, places, self.files, spawn)?;
         server.no_early_promotion = Some(gate);
-        self.files.keep_temporary_in(&server.temporary_tables());
+        self.files.keep_temporary_in(server.temporary_tables());
         while self.files.status(DATA, server.pid()) != READY {
             server.check_running()?;
             if is_over() {
@@ -337,7 +339,7 @@ impl<P: Pages> Startup<'_, P> {
         let has_size = self.launch.size.is_some();
         let spawn = Spawn { role: Role::Primary, epoch, port, access, settings, has_size };
         let started = Server::spawn(programs, places, self.files, spawn).map(|mut server| {
-            self.files.keep_temporary_in(&server.temporary_tables());
+            self.files.keep_temporary_in(server.temporary_tables());
             self.loaded.replace(self.site.map_or_default(Site::current));
             (wait_ready(&mut server, self.offline, is_over), server)
         });

@@ -1,6 +1,7 @@
 //! PostgreSQL's binaries: their location, their version, and the user that runs them.
 
 use std::ffi::OsString;
+use std::ops::RangeInclusive;
 use std::os::unix::fs::MetadataExt;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
@@ -18,6 +19,9 @@ const BIN: &str = "QUORATE_POSTGRES_BIN";
 
 /// The environment variable that lists others, separated by commas, to pass on to a server.
 const PASSED_ON: &str = "QUORATE_POSTGRES_ENV";
+
+/// The major versions that Quorate was tested with.
+const TESTED: RangeInclusive<u32> = 15..=18;
 
 /// Where system tools are looked for before the caller's `PATH`.
 const SYSTEM_PATH: &str = "/usr/bin:/bin";
@@ -47,7 +51,7 @@ fn chosen_directory() -> Option<PathBuf> {
 }
 
 /// Returns where PostgreSQL's programs may be: the chosen directory, Debian's directories from the
-/// newest version down, and `PATH`.
+/// newest tested version down, and `PATH`.
 fn directories() -> impl Iterator<Item = PathBuf> {
     let mut installed: Vec<(u32, PathBuf)> = fs::read_dir("/usr/lib/postgresql")
         .into_iter()
@@ -58,7 +62,7 @@ fn directories() -> impl Iterator<Item = PathBuf> {
             Some((version, entry.path().join("bin")))
         })
         .collect();
-    installed.sort();
+    installed.sort_by_key(|(version, _)| (TESTED.contains(version), *version));
     let path = env::var_os("PATH").unwrap_or_default();
     let on_path: Vec<PathBuf> = env::split_paths(&path).collect();
     let installed = installed.into_iter().rev().map(|(_, directory)| directory);
@@ -223,8 +227,35 @@ impl Programs {
         let mut all = std::iter::once(self.clone()).chain(installed);
         match wanted {
             Some(wanted) => all.find(|it| it.major() == wanted),
-            None => all.min_by_key(|it| std::cmp::Reverse(it.major())),
+            None => all.min_by_key(|own| std::cmp::Reverse((own.is_tested(), own.major()))),
         }
+    }
+
+    fn is_tested(&self) -> bool {
+        TESTED.contains(&self.major())
+    }
+
+    /// Fails unless a database may get this version. One that has it already still starts.
+    ///
+    /// # Errors
+    /// It was never tested.
+    pub fn require_tested(&self) -> Result<(), PostgresError> {
+        let cause = format!(
+            "{} has version {}, and Quorate was tested only with {} to {}. Hint: install one of \
+             those, and unset {BIN}",
+            self.directory.display(),
+            self.version,
+            TESTED.start(),
+            TESTED.end()
+        );
+        let refused = || doing("choosing PostgreSQL")(std::io::Error::other(cause));
+        self.is_tested().ok_or_else(refused)
+    }
+
+    /// Returns the full version that a server would have if it started now, such as `18.6`.
+    #[must_use]
+    pub fn release(&self) -> Option<String> {
+        Some(answer(self.command("postgres").arg("--version"))?.split(' ').nth(2)?.into())
     }
 
     /// Returns the directory that has them.

@@ -128,6 +128,7 @@ pub struct ReplicaOptions {
     size: Option<SizeRange>,
     cluster: Option<PathBuf>,
     relay: Option<PathBuf>,
+    is_ahead: bool,
     /// Additional settings, for tests.
     pub(super) settings: Vec<String>,
 }
@@ -146,6 +147,7 @@ impl ReplicaOptions {
             size: None,
             cluster: None,
             relay: None,
+            is_ahead: false,
             settings: Vec::new(),
         }
     }
@@ -168,6 +170,13 @@ impl ReplicaOptions {
     #[must_use]
     pub fn with_relay(mut self, directory: &Path) -> Self {
         self.relay = Some(directory.into());
+        self
+    }
+
+    /// Lets it start with the settings that its primary is about to restart with, if it `is_ahead`.
+    #[must_use]
+    pub const fn ahead_of_primary(mut self, is_ahead: bool) -> Self {
+        self.is_ahead = is_ahead;
         self
     }
 
@@ -288,8 +297,11 @@ impl ReadReplica {
         let own = ReplicaFiles { programs: programs.clone(), mount, storage, system };
         own.take_loaded_rules()?;
         let volume = (&*places.files, &**files as &dyn Storage);
-        let loaded =
-            startup_settings::withhold_pending(programs, volume, &leader.address(), is_over)?;
+        let loaded = if options.is_ahead {
+            startup_settings::keep_pending(programs, &places.files, &leader.address(), is_over)?
+        } else {
+            startup_settings::withhold_pending(programs, volume, &leader.address(), is_over)?
+        };
         put(programs, &data.join(STANDBY), "")?;
         let _memory = options.memory.clone();
         let memory = _memory.as_ref().map(|it| MemorySettings::new(options.size, it.buffers_mib()));
@@ -329,7 +341,7 @@ impl ReadReplica {
             Ok(diagnosis.poll(reporter, &|| is_over() || is_ready()))
         })?;
         Waiting::Replay.publish(reporter);
-        let loaded = loaded.of_replica(&places.address(), is_over)?;
+        let loaded = loaded.of_replica(&places.address(), options.is_ahead, is_over)?;
         let primary_watch = PrimaryWatch::start(&server, &options.name, own)
             .map_err(doing("watching the primary"))?;
         let mut follower = Self {

@@ -30,6 +30,8 @@ pub struct ServerReport {
     pub is_started: bool,
     /// No backtrack has discarded a write that was durable in this epoch or a later one.
     pub kept_since: u64,
+    /// When it began to start, in Unix milliseconds, if the last primary had not shut down.
+    pub recovered_ms: Option<i64>,
     /// What identifies its WAL history among those of several regions. A read replica cannot
     /// follow a server with another lineage.
     pub lineage: String,
@@ -71,6 +73,8 @@ pub struct ServerReport {
     pub received_needs: Option<Requirements>,
     /// The name of a replica's instance.
     pub replica: Option<String>,
+    /// How many restarts of all replicas had been ordered when this one began to start.
+    pub restarts: u64,
     /// A replica's lag.
     pub lag: Option<Lag>,
     /// What a starting replica is waiting for.

@@ -11,7 +11,7 @@ use quorate_runtime::clock::{Clock, Timestamp};
 use quorate_runtime::state_file;
 use serde::{Deserialize, Serialize};
 
-use super::sort_versions::SortVersions;
+use super::sort_versions::{SortVersions, order_checksum};
 use super::text_order::{self, Family, OrderRecord};
 use crate::sql::Session;
 use crate::{PostgresError, Programs, ServerAddress, ServerView};
@@ -80,6 +80,8 @@ const NEEDS: &str = r#"
         union select 'locale', setting from settings where starts_with(name, 'lc_')
         union select 'locale', unnest(array[datcollate, datctype])::text from pg_database
         union select 'locale', locale from collations where provider = 'c'
+        union select 'order', locale from collations
+            where provider = 'c' and locale !~ '^(C|POSIX)([.]|$)'
         union select 'libc', coalesce('glibc ' || version, '') from collations
             where provider = 'c' and locale !~ '^(C|POSIX)([.]|$)'
         union select 'icu', (version not like (select pg_collation_actual_version(oid) || '%'
@@ -105,6 +107,12 @@ enum Need {
     Icu(String),
     /// An order of `C.UTF-8` in which some indexes were built.
     CUtf8(String),
+    /// The order of a locale, on a machine with this version of the C library.
+    Order {
+        libc: String,
+        locale: String,
+        checksum: u32,
+    },
     /// A version of ICU that is unknown, and is not that of the primary's machine.
     EarlierIcu,
     /// Whatever this database needs, which has not responded. It sorts last.
@@ -231,6 +239,9 @@ impl Installation {
             Need::Libc(used) => differs(&self.versions.libc, used),
             Need::Icu(used) => differs(&self.versions.icu, used),
             Need::CUtf8(used) => differs(self.versions.c_utf8.as_ref()?, used),
+            Need::Order { libc, locale, checksum } => (*libc == self.versions.libc
+                && order_checksum(&self.programs, locale)? != *checksum)
+                .then(|| format!("its locale {locale:?} sorts text in another order")),
             Need::EarlierIcu | Need::Unknown(_) => None,
         }
     }
@@ -279,6 +290,7 @@ impl Requirements {
         // The first index with the default locale may be created at any time.
         let mut sorting = BTreeSet::from([Need::CUtf8(order.clone())]);
         let orders = OrderRecord::of_server(server, &order)?;
+        let mut ordered = BTreeSet::new();
         for database in databases(server, false)? {
             let listed =
                 query::<Vec<(String, String)>>(server, &database, NEEDS).and_then(|rows| {
@@ -289,6 +301,9 @@ impl Requirements {
                 needs.insert(Need::Unknown(database));
                 Default::default()
             });
+            let (locales, rows): (Vec<_>, Vec<_>) =
+                rows.into_iter().partition(|(kind, _)| kind == "order");
+            ordered.extend(locales.into_iter().map(|(_, locale)| locale));
             sorting.extend(rows.iter().filter_map(|(kind, _)| match &**kind {
                 "libc" => Some(Need::Libc(loaded.libc.clone())),
                 "icu" => Some(Need::Icu(loaded.icu.clone())),
@@ -308,6 +323,13 @@ impl Requirements {
                 "locale" => Need::Locale(name),
                 _ => Need::Library(name),
             }));
+        }
+        // After an upgrade of the C library, the server sorts with what it has loaded.
+        for locale in ordered.into_iter().filter(|_| own.libc == loaded.libc) {
+            let Some(checksum) = order_checksum(&programs, &locale) else { continue };
+            let need = Need::Order { libc: own.libc.clone(), locale, checksum };
+            sorting.insert(need.clone());
+            needs.insert(need);
         }
         Ok(Self { major: programs.major(), programs: programs.directory().into(), needs, sorting })
     }

@@ -52,7 +52,7 @@ pub struct Server {
     pub(super) places: ServerPaths,
     pub(super) epoch: u64,
     log: ServerLog,
-    temporary: Temporary,
+    temporary: Option<Temporary>,
     pub(super) storage: Weak<dyn Storage>,
     /// The storage fault that it was stopped for.
     fault: Option<String>,
@@ -228,8 +228,8 @@ impl Server {
         crate::signal(&self.child, signal);
     }
 
-    pub(super) fn temporary_tables(&self) -> PathBuf {
-        self.temporary.tables()
+    pub(super) fn temporary_tables(&self) -> Option<PathBuf> {
+        self.temporary.as_ref().map(Temporary::tables)
     }
 
     /// Publishes that it accepts connections.

@@ -82,22 +82,32 @@ pub(crate) fn reset_in(set: &mut FileSet, unwanted: &[SettingReset]) {
     if unwanted.is_empty() {
         return;
     }
+    let names = Vec::from_iter(unwanted.iter().map(|reset| &*reset.name));
+    for file in FILES {
+        let contents = set.contents_mut(file);
+        *contents = without(contents, &names);
+    }
+    for SettingReset { name, value } in unwanted {
+        let added = value.iter().map(|value| format!("\n{}", line(name, value)));
+        set.contents_mut(ALTERED).extend(added.flat_map(String::into_bytes));
+    }
+}
+
+/// Returns the `contents` of a file, with the lines that set one of the `names` commented out.
+pub(crate) fn without(contents: &[u8], names: &[&str]) -> Vec<u8> {
     let prefix = |line: &[u8]| -> &[u8] {
         let ends_name = |byte: &u8| byte.is_ascii_whitespace() || *byte == b'=';
         let name = line.trim_ascii_start().split(ends_name).next().unwrap_or_default();
-        let is_unwanted = unwanted.iter().any(|own| own.name.as_bytes().eq_ignore_ascii_case(name));
+        let is_unwanted = names.iter().any(|own| own.as_bytes().eq_ignore_ascii_case(name));
         if is_unwanted { b"# " } else { b"" }
     };
-    for file in FILES {
-        let contents = set.contents_mut(file);
-        let lines = contents.split_inclusive(|byte| *byte == b'\n');
-        *contents = lines.flat_map(|line| [prefix(line), line].concat()).collect();
-    }
-    for SettingReset { name, value } in unwanted {
-        let Some(value) = value else { continue };
-        let value = value.replace('\\', "\\\\").replace('\'', "''");
-        set.contents_mut(ALTERED).extend(format!("\n{name} = '{value}'\n").bytes());
-    }
+    let lines = contents.split_inclusive(|byte| *byte == b'\n');
+    lines.flat_map(|line| [prefix(line), line].concat()).collect()
+}
+
+/// Returns the line that gives a setting its `value`.
+pub(crate) fn line(name: &str, value: &str) -> String {
+    format!("{name} = '{}'\n", value.replace('\\', "\\\\").replace('\'', "''"))
 }
 
 #[cfg(test)]

@@ -17,6 +17,17 @@ fn probe(command: &mut Command) -> String {
     (0..PROBE_ATTEMPTS).map(|_| output(command)).find(|text| !text.is_empty()).unwrap_or_default()
 }
 
+/// Returns a checksum of the order in which `locale` sorts a sample of text on this machine.
+pub(super) fn order_checksum(programs: &Programs, locale: &str) -> Option<u32> {
+    let characters = ('!'..='~').chain('\u{a1}'..='\u{52f}').chain('\u{3041}'..='\u{30ff}');
+    let characters = characters.chain('\u{4e00}'..='\u{4eff}').chain('\u{ac00}'..='\u{acff}');
+    let sample = String::from_iter(characters.map(|own| format!("{own}\na{own}B\nC{own}a\n")));
+    let mut sort = programs.command_at(Path::new("sh"));
+    sort.args(["-c", r#"printf %s "$0" | LC_ALL=$1 sort"#, &sample, locale]);
+    let sorted = output(&mut sort);
+    (!sorted.is_empty()).then(|| crc32c::crc32c(sorted.as_bytes()))
+}
+
 /// The versions of a server's collation libraries.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct SortVersions {

@@ -18,10 +18,10 @@ use crate::{DatabaseIdentity, PORT, PostgresError, SERVER_POLL, doing};
 pub const ROLE: &str = "quorate";
 
 /// The statement that creates the role.
-pub(super) const MAKE: &str = "create role quorate superuser replication login";
+pub const MAKE: &str = "create role quorate superuser replication login";
 
 /// What a session sets, whatever users have configured, with the first version that has it.
-const SETTINGS: [(&str, u32); 20] = [
+const SETTINGS: [(&str, u32); 23] = [
     ("statement_timeout=0", 0),
     ("lock_timeout=0", 0),
     ("idle_in_transaction_session_timeout=0", 0),
@@ -46,6 +46,10 @@ const SETTINGS: [(&str, u32); 20] = [
     ("log_min_error_statement=panic", 0),
     ("log_transaction_sample_rate=0", 0),
     ("debug_print_parse=off", 0),
+    // They would displace the users' records from an audit log, and from the statistics.
+    ("pgaudit.log=none", 0),
+    ("pgaudit.role=", 0),
+    ("pg_stat_statements.track=none", 0),
 ];
 
 /// A missing library keeps every client out, but must not keep Quorate from repairing that.

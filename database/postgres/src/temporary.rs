@@ -53,13 +53,14 @@ pub fn tidy(files: &Path) {
 
 impl Temporary {
     /// Creates the temporary directory of the server on `files`, whose data directory is `data`.
-    /// Any earlier one belonged to another server, and is replaced.
+    /// Any earlier one belonged to another server, and is replaced. If that disk has no room, the
+    /// server keeps these files on the volume.
     pub(super) fn new(
         programs: &Programs,
         files: &Path,
         data: &Path,
-    ) -> Result<Self, PostgresError> {
-        let make = || {
+    ) -> Result<Option<Self>, PostgresError> {
+        let make = || -> io::Result<Self> {
             tidy(files);
             // The parent is world-writable, so another user could take a predictable name first.
             let place = Path::new(SYSTEM).join(format!("{}{:016x}", stem(files), random()?));
@@ -71,16 +72,21 @@ impl Temporary {
             rustix::fs::flock(&lock, rustix::fs::FlockOperation::NonBlockingLockShared)?;
             Ok(Self { place, _lock: lock })
         };
-        let temporary = make().map_err(doing(
-            "creating a directory for temporary files in \
-            /var/tmp",
-        ))?;
+        let temporary = match make() {
+            Ok(temporary) => temporary,
+            Err(error) => {
+                tracing::warn!(%error, "cannot use /var/tmp; temporary files are on the volume");
+                tidy(files);
+                let removed = FileAccess::OWN.remove(&[&data.join(OWN)]);
+                return removed.map(|()| None).map_err(doing("removing the link pgsql_tmp"));
+            }
+        };
         chown(&temporary.place.join(FILES), programs.owner())?;
         temporary.link(&data.join(OWN)).map_err(doing(
             "linking pgsql_tmp to the directory for \
             temporary files",
         ))?;
-        Ok(temporary)
+        Ok(Some(temporary))
     }
 
     /// Returns the directory for the contents of temporary tables.

@@ -14,7 +14,6 @@ use serde::Deserialize;
 use self::replication::{KEPT_SINCE, ReplicationState};
 use crate::control::ControlFile;
 use crate::defaults::Defaults;
-use crate::delivery::Delivery;
 use crate::mounted::{OLD, refusal};
 use crate::settings::OWN;
 use crate::side_server::{ISOLATED, SMALL, SideServer};
@@ -168,6 +167,9 @@ impl<'a> Upgrade<'a> {
         if found < from {
             return Err(refused(format!("{found} is older than the database's {from}")));
         }
+        if found > from {
+            new.require_tested()?;
+        }
         let session = Session::connect(&database.places.address(), is_over)?;
         let layout = session.json(LAYOUT, is_over)?;
         let defaults = vec![session.json(Defaults::QUERY, is_over)?];
@@ -209,7 +211,7 @@ impl<'a> Upgrade<'a> {
     /// Says what prevents the upgrade.
     pub fn prepare(&mut self) -> Result<(), PostgresError> {
         self.check_tablespaces()?;
-        if self.delivery() == Delivery::Confirmed && !self.layout.idle_slots.is_empty() {
+        if self.old.major() < KEPT_SINCE && !self.layout.idle_slots.is_empty() {
             return Err(refused(format!(
                 "these logical replication slots have no consumer, and would lose their unsent \
                  changes: {}. Hint: connect their consumers, or drop them",
@@ -259,13 +261,6 @@ impl<'a> Upgrade<'a> {
         Session::connect(&self.database.places.address(), self.is_over)?
             .ask("checkpoint", self.is_over)?;
         text_order::check_upgrade(&self.database.places.reporter.view(), &self.new)
-    }
-
-    /// Returns what the shutdown of the old version must deliver. No consumer can read its WAL from
-    /// the new one.
-    #[must_use]
-    pub fn delivery(&self) -> Delivery {
-        if self.old.major() < KEPT_SINCE { Delivery::Confirmed } else { Delivery::Complete }
     }
 
     /// Builds the upgraded data directory. The server must have been shut down.

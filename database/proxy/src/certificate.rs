@@ -17,9 +17,11 @@ use rcgen::{
     KeyPair,
 };
 use rustls::ServerConfig;
+use rustls::client::verify_server_name;
 use rustls::crypto::aws_lc_rs;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
+use rustls::server::ParsedCertificate;
 
 use crate::channel_binding;
 use crate::watched::WatchedFile;
@@ -136,6 +138,24 @@ impl CertificateSource for ServerCertificate {
     fn certificate(&self) -> Arc<handoff::Certificate> {
         Arc::clone(&self.current().certificate)
     }
+}
+
+/// Returns whether `pem` begins with a certificate from an authority that is not a cluster's.
+#[must_use]
+pub fn is_users_own(pem: &str) -> bool {
+    let Ok(leaf) = CertificateDer::from_pem_slice(pem.as_bytes()) else { return false };
+    x509_parser::parse_x509_certificate(&leaf).is_ok_and(|(_, own)| {
+        own.issuer().iter_common_name().all(|name| name.as_str().ok() != Some(AUTHORITY.0))
+    })
+}
+
+/// Returns whether the first certificate in `pem` is for all `names`.
+#[must_use]
+pub fn has_names(pem: &str, names: &[String]) -> bool {
+    let Ok(leaf) = CertificateDer::from_pem_slice(pem.as_bytes()) else { return false };
+    let Ok(leaf) = ParsedCertificate::try_from(&leaf) else { return false };
+    let mut names = names.iter().filter_map(|name| ServerName::try_from(&**name).ok());
+    names.all(|name| verify_server_name(&leaf, &name).is_ok())
 }
 
 /// Keeps the kind of an I/O error, from which a command derives its code.

@@ -23,6 +23,7 @@ mod region_failover;
 mod register;
 mod replacement;
 mod report;
+mod rollout;
 mod sliding;
 mod stall_guard;
 mod standby;
@@ -37,7 +38,7 @@ pub use report::{DetectedBug, PlaneReport};
 pub type Check = fn(&mut PlaneReport);
 
 /// All models, by name.
-pub const MODELS: [(&str, Check); 26] = [
+pub const MODELS: [(&str, Check); 27] = [
     ("register", register::check),
     ("supervision", supervision::check),
     ("standby", standby::check),
@@ -64,4 +65,5 @@ pub const MODELS: [(&str, Check); 26] = [
     ("read-index", read_index::check),
     ("mirror", mirror::check),
     ("deferral", deferral::check),
+    ("rollout", rollout::check),
 ];

@@ -73,6 +73,9 @@ storage:
   # `backtrack_window_lsns` and `memory_mib` of quorate.toml. 0 keeps the default.
   backtrackWindowLsns: 0
   memoryMib: 0
+  # After this long without a storage pod, its node moves to the other pod of the zone. Lower it only
+  # if each claim and memory limit has room for two nodes.
+  replaceAfter: 365d
   size: 100Gi
   storageClass: ""
   resources:

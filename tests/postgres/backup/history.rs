@@ -369,6 +369,12 @@ fn the_budget_shortens_the_window_and_verify_finds_a_corrupt_index() {
     let printed = fail(&[&verify[..], &[text(&database.home.join("cluster.toml"))]].concat());
     assert!(printed.contains("is not the progress file"), "{printed}");
     database.query("drop index broken");
+    // This one needs the search path.
+    database.query(
+        "create function own(int) returns int immutable return $1;
+         create function other(int) returns int immutable language sql as 'select own($1)';
+         create index on rows (other(n))",
+    );
     database.wait_until_archived();
     let printed = database.succeed(&["backup", "verify", "--progress-file", text(&progress)]);
     assert!(printed.contains("resuming") && !progress.exists(), "{printed}");

@@ -329,7 +329,9 @@ impl ReplicaServer {
     pub(super) fn outdated(&self, limits: ReplicaLimits) -> Option<&'static str> {
         let overlay = self.mounting.files().pages();
         let is_older = self.difference.as_ref().is_some_and(|(it, _)| it.needs_restart());
+        let restarts = self.link.supervisor.spec().map_or(0, |spec| spec.replica_restarts);
         let reasons = [
+            (restarts > self.reporter.report().restarts, "a restart was ordered"),
             (self.lacks_wal(), "it does not follow the primary"),
             (is_older, "the primary has different settings, or a later release"),
             (self.replica.needs_restart(), "its size has changed"),

@@ -8,6 +8,7 @@ use quorate_spec::{Result, fault};
 use quorate_status::health::DatabaseHealth;
 use quorate_status::monitor::Monitor;
 use quorate_status::postgres_status::{PostgresStatus, ReplicaList};
+use quorate_status::queries::Queries;
 use quorate_status::{Overview, members};
 use serde::Serialize;
 use serde_json::{Value, json};
@@ -52,6 +53,7 @@ pub fn query(dir: &ClusterDir, route: Route) -> Result<Value> {
         }
         Route::Members => to_json(members::list(&target)?),
         Route::Postgres => to_json(PostgresStatus::collect(dir)?),
+        Route::Queries => to_json(Queries::collect(dir)?),
         Route::Import => to_json(import::status(dir, &import::StatusRequest {}, &|_| ())?),
         Route::Regions => to_json(regions::status(dir)?),
         Route::Replicas => {

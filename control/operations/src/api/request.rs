@@ -6,6 +6,7 @@ use quorate_spec::restore::{RestoreTarget, wal_position};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use crate::apply::ApplyRequest;
 use crate::backtrack::BacktrackRequest;
 use crate::import::{CancelRequest, FinishRequest, StartRequest};
 use crate::regions::{AddRegion, SetRegion};
@@ -23,6 +24,8 @@ const NAME_BYTES_MAX: usize = 128;
 #[derive(Clone, Debug, Deserialize, JsonSchema, Serialize)]
 #[serde(deny_unknown_fields, rename_all = "snake_case", tag = "kind")]
 pub enum OperationRequest {
+    /// Check a configuration on every machine and roll it out, with newly installed programs.
+    Apply(ApplyRequest),
     /// Move the primary to the standby writer.
     Switchover {
         /// The machine that is to run the primary, or the read replica whose place that is to take.

@@ -73,7 +73,8 @@ pub fn resume(
         Verdict::Applied => {
             attempt.record_discarded(dir)?;
             notify(CONSEQUENCES);
-            attempt.await_primary(dir, &BTreeMap::new(), notify).map(Some)
+            let result = attempt.await_primary(dir, &BTreeMap::new(), notify)?;
+            Ok(Some(Backtracked { access: super::logins::settle(dir, None), ..result }))
         }
     }
 }

@@ -215,6 +215,14 @@ impl Board {
         }
     }
 
+    /// Publishes the last `failovers`.
+    pub fn set_failovers(&self, failovers: &[super::Failover]) {
+        let mut table = self.table.lock();
+        if table.reports.failovers != failovers {
+            Arc::make_mut(&mut table.reports).failovers = failovers.into();
+        }
+    }
+
     /// Removes what remains of the instance `name`, whose process has exited.
     pub fn forget(&self, name: &str) {
         self.with_table(|table| {

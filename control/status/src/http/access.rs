@@ -6,7 +6,7 @@ use std::sync::Arc;
 use axum::Extension;
 use axum::extract::{Request, State};
 use axum::http::header::{AUTHORIZATION, HOST, WWW_AUTHENTICATE};
-use axum::http::{HeaderMap, StatusCode};
+use axum::http::{HeaderMap, StatusCode, Uri};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use base64::prelude::{BASE64_STANDARD, Engine};
@@ -28,6 +28,14 @@ const CHALLENGE: &str = "Basic realm=\"Quorate\"";
 const REFUSAL: &str = "This needs the token in status.token. Send it as a bearer token, or as the \
     password of any user name.\n";
 
+const UNENCRYPTED: &str = "The text of statements is not sent over the network unencrypted. Use an \
+    SSH tunnel to this port, or `quorate pg queries`.\n";
+
+/// Returns whether `uri` asks for the text of statements, which may hold data and passwords.
+pub(super) fn asks_for_text(uri: &Uri) -> bool {
+    uri.query() == Some("text")
+}
+
 /// Passes the request of `peer` on if it is allowed.
 pub(super) async fn guard(
     State(token): State<Arc<Mutex<StatusToken>>>,
@@ -35,7 +43,12 @@ pub(super) async fn guard(
     request: Request,
     next: Next,
 ) -> Response {
-    if is_local(peer, request.headers()) || is_token(token, offered(request.headers())).await {
+    let needs_token = asks_for_text(request.uri());
+    if needs_token && !peer.to_canonical().is_loopback() {
+        return (StatusCode::FORBIDDEN, UNENCRYPTED).into_response();
+    }
+    let is_exempt = !needs_token && is_local(peer, request.headers());
+    if is_exempt || is_token(token, offered(request.headers())).await {
         return next.run(request).await;
     }
     if !PROBES.contains(&request.uri().path()) {
@@ -107,6 +120,29 @@ mod tests {
         }
         for name in ["x-forwarded-for", "forwarded", "via"] {
             assert!(!is_local("127.0.0.1", name, "127.0.0.1"), "{name}");
+        }
+    }
+
+    #[test]
+    fn the_text_of_statements_needs_the_token_and_a_loopback_address() {
+        use axum::{Router, body::Body, middleware, routing};
+        use hyper::service::Service;
+
+        let home = tempfile::tempdir().unwrap();
+        let token = StatusToken::in_directories([home.path()]);
+        let secret = std::fs::read_to_string(token.provide().unwrap()).unwrap();
+        let guard = middleware::from_fn_with_state(Arc::new(Mutex::new(token)), guard);
+        let router = Router::new().fallback(routing::get("")).layer(guard);
+        let router = hyper_util::service::TowerToHyperService::new(router);
+        let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
+        for (peer, offered, status) in
+            [("127.0.0.1", &*secret, 200), ("127.0.0.1", "", 401), ("10.0.0.9", &secret, 403)]
+        {
+            let request = Request::get("/queries.json?text")
+                .header(AUTHORIZATION, format!("Bearer {}", offered.trim()))
+                .extension(peer.parse::<IpAddr>().unwrap());
+            let response = runtime.block_on(router.call(request.body(Body::empty()).unwrap()));
+            assert_eq!(response.unwrap().status(), status, "{peer}");
         }
     }
 

@@ -221,6 +221,46 @@ function drawMachines({ machine }) {
   fill("machines", [table(["Name", "State", "Host", "Zone", "Version"], rows)]);
 }
 
+// Statements
+
+/** Why their text is not shown, although it was asked for. */
+let textRefusal = null;
+
+function drawStatements(servers) {
+  const hasText = isRevealed();
+  const rows = (list, cells) => servers.flatMap(server => (server[list] ?? []).map(it =>
+    [strong(server.name), ...cells(it), ...hasText ? [element("code", "", it.query?.slice(0, 400))] : []]));
+  const running = rows("running", it => [String(it.pid), it.user, it.database,
+    it.blocked_by.length ? state("warn", "blocked by " + it.blocked_by.join(", ")) : it.state, milliseconds(it.seconds * 1000)]);
+  const costliest = rows("costliest", it => [it.user, it.database, number(it.calls), milliseconds(it.total_ms), milliseconds(it.total_ms / (it.calls || 1))]);
+  const list = (title, headings, cells) => element("div", "item", element("h3", "", title), table([...headings, ...hasText ? ["Statement"] : []], cells));
+  fill("statements", [soft(textRefusal), ...servers.map(it => soft(it.problem && `${it.name} is not listed: ${it.problem}`)),
+    running.length ? list("Running", ["Server", "PID", "User", "Database", "State", "For"], running) : soft("No statement is running."),
+    costliest.length ? list("Costliest", ["Server", "User", "Database", "Calls", "Total", "Mean"], costliest)
+      : soft("The costliest statements need the extension pg_stat_statements in the database postgres.")].filter(Boolean));
+}
+
+const isRevealed = () => $("reveal").getAttribute("aria-pressed") === "true";
+
+/** It has no time limit, because the browser may ask for the token. */
+async function pollStatements() {
+  try {
+    if (document.hidden) return;
+    const response = await fetch(new URL(isRevealed() ? "queries.json?text" : "queries.json", location.origin + location.pathname));
+    if (isRevealed() && [401, 403].includes(response.status)) {
+      $("reveal").setAttribute("aria-pressed", false);
+      textRefusal = (await response.text()).replaceAll("`", "");
+      return;
+    }
+    $("statements").parentElement.hidden = !response.ok;
+    if (response.ok) drawStatements((await response.json()).servers);
+  } catch {
+    // The poll of the status reports an unreachable server.
+  } finally {
+    setTimeout(pollStatements, POLL_MS);
+  }
+}
+
 // Storage
 
 function nodeState(node) {
@@ -329,4 +369,9 @@ document.addEventListener("visibilitychange", () => {
   if (updated != null && Date.now() - updated > TIMEOUT_MS) setStale("Updates were paused while this tab was hidden");
   poll();
 });
+$("reveal").addEventListener("click", () => {
+  $("reveal").setAttribute("aria-pressed", !isRevealed());
+  textRefusal = null;
+});
 poll();
+pollStatements();

@@ -42,7 +42,7 @@ struct Console<'a> {
 pub(super) struct Sampler {
     clock: Clock,
     locate: Box<dyn Fn() -> Result<ClusterFile> + Send>,
-    monitor: Monitor,
+    pub(super) monitor: Monitor,
     pub(super) machine: Option<MachineSource>,
     pub(super) operations: Box<dyn Fn() -> Vec<OperationSummary> + Send>,
     last: Option<(Timestamp, Arc<ClusterStatus>)>,

@@ -20,6 +20,7 @@ use quorate_spec::database_settings::{
     DatabaseSettings, backtrack_window, direct_ports, parse_direct, parse_pause_after,
 };
 use quorate_spec::listen::parse_ip;
+use quorate_spec::postgresql::PostgresqlSettings;
 use quorate_volume::config_file::WINDOW_LSNS_MAX;
 use quorate_wire::memory::LIMIT_MIB_MIN;
 use serde::Deserialize;
@@ -60,6 +61,7 @@ struct FileText {
     compute: Option<Spanned<ComputeSettings>>,
     backup: Option<Spanned<BackupSettings>>,
     restore: Option<Spanned<RestoreSource>>,
+    postgresql: Option<PostgresqlSettings>,
     #[serde(default)]
     machine: Vec<Spanned<MachineText>>,
 }
@@ -154,6 +156,7 @@ pub(super) fn config(path: &Path, text: &str) -> Result<ClusterConfig> {
         source.value(retention, "retention", Period::parse_retention, "correct it")?;
     }
     database.backup = file.backup.map(Spanned::into_inner);
+    database.postgresql = file.postgresql;
     if let Some(table) = &file.compute {
         database.compute = table.get_ref().clone();
         database.compute.check().map_err(|it| source.error(table.span(), &it, "correct it"))?;
@@ -190,6 +193,7 @@ pub(super) fn config(path: &Path, text: &str) -> Result<ClusterConfig> {
     let mut config = ClusterConfig {
         repair,
         path: path.into(),
+        text: text.into(),
         volume,
         certificates: beside(path, file.certificates.as_deref().unwrap_or(Path::new(FOLDER))),
         client_names: names.collect::<Result<_>>()?,

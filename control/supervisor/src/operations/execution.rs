@@ -21,7 +21,9 @@ use crate::context::Context;
 use crate::halt::{self, Halt};
 use crate::maintenance::share_local_state;
 use crate::ownership::Owner;
-use crate::{backup_access, compute, inspection, repairs, replicas, restore_points, switchover};
+use crate::{
+    apply, backup_access, compute, inspection, repairs, replicas, restore_points, switchover,
+};
 
 impl Operator {
     /// Returns whether `request` works while no writer runs because of `halt`.
@@ -30,7 +32,8 @@ impl Operator {
         match request {
             OperationRequest::Init {} => halt == Halt::NoDatabase,
             OperationRequest::Start {} | OperationRequest::Stop {} => halt == Halt::Stopped,
-            OperationRequest::PauseRepairs { .. }
+            OperationRequest::Apply(_)
+            | OperationRequest::PauseRepairs { .. }
             | OperationRequest::RemoveReplica { .. }
             | OperationRequest::Resize(_) => true,
             _ => self.is_recovery(request),
@@ -62,6 +65,7 @@ impl Operator {
             to_json(share_local_state(context)?)
         };
         match request {
+            OperationRequest::Apply(request) => to_json(apply::run(owner, &request, task)?),
             OperationRequest::Switchover { to, drain_seconds } => {
                 let drain = Duration::from_secs(drain_seconds.into());
                 to_json(switchover::run(owner, to.as_deref(), drain, task)?)

@@ -4,6 +4,7 @@
 use quorate_api::operation::{Task, Unconfirmed};
 use quorate_core::lsn::Lsn;
 use quorate_operations::api::OperationRequest;
+use quorate_operations::apply::{ApplyRequest, Files};
 use quorate_operations::crash_point;
 use quorate_operations::import::StartRequest;
 use quorate_operations::volume_state::segments;
@@ -65,6 +66,10 @@ pub(super) fn begin(dir: &ClusterDir, request: &OperationRequest, task: &Task) -
         | OperationRequest::Scrub {} => return Ok(()),
         // The writer has the source on record. Its password stays out of the journal.
         OperationRequest::StartImport(_) => OperationRequest::StartImport(StartRequest::default()),
+        // So do these files. The rollout has them once they are checked.
+        OperationRequest::Apply(request) => {
+            OperationRequest::Apply(ApplyRequest { files: Files::new(), ..*request })
+        }
         other => other.clone(),
     };
 

@@ -21,7 +21,9 @@ use serde_json::Value;
 
 use super::Operator;
 use super::phases::{Observation, rolled_back};
+use crate::apply;
 use crate::context::Context;
+use crate::ownership::Owner;
 use crate::repairs::AUTOMATIC;
 
 const WRITER_TIMEOUT: Duration = Duration::from_secs(2);
@@ -87,6 +89,10 @@ fn finish(
     }
     let now = Observation::of(dir, &request);
     let has_begun = match &request {
+        Request::Apply(request) => {
+            let owner = Owner::of(&operator.context, task);
+            return apply::resume(&owner, request, task)?.map(to_json).transpose();
+        }
         Request::Switchover { to, .. } => {
             let primary = await_primary(dir, notify)?;
             let replica = to.clone().filter(|name| before.replicas.contains(name));

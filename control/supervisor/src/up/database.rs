@@ -31,6 +31,7 @@ pub(super) fn prepare(
     let settings = options.apply_to(&saved)?;
     settings.idle_time().map_err(|text| fault!(Invalid, "{text}"))?;
     if is_new {
+        quorate_postgres::Programs::find()?.require_tested()?;
         quorate_postgres::locale::check()?;
     }
     if settings.secondary != saved.secondary && !is_new {

@@ -75,6 +75,7 @@ impl UpOptions {
             backtrack_window: self.backtrack_period.or(saved.backtrack_window),
             backtrack_budget: self.backtrack_budget.or(saved.backtrack_budget),
             backup: self.backup.apply_to(saved.backup.as_ref())?,
+            postgresql: saved.postgresql.clone(),
         })
     }
 

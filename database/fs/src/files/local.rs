@@ -45,9 +45,9 @@ fn with<T>(path: &Path, work: impl FnOnce(File) -> io::Result<T>) -> Result<T, E
 
 impl<P: Pages> Files<P> {
     /// Stores the contents of temporary tables created from now on in `directory`, which must not
-    /// be writable by other users.
-    pub fn keep_temporary_in(&self, directory: &Path) {
-        self.lock().local.directory = Some(directory.to_path_buf());
+    /// be writable by other users. Without one, they are on the volume.
+    pub fn keep_temporary_in(&self, directory: Option<PathBuf>) {
+        self.lock().local.directory = directory;
     }
 
     /// Subtracts `count` from the kernel's lookup count of an inode. An unlinked inode is removed

@@ -706,7 +706,7 @@ fn only_temporary_tables_stay_off_the_volume() {
     let files = open(Memory::default());
     let temporary = tempfile::tempdir().unwrap();
     let here = temporary.path();
-    files.keep_temporary_in(here);
+    files.keep_temporary_in(Some(here.into()));
     let create = |parent, name: &str, kind| {
         let new = New { kind, mode: 0, owner: Ownership::default(), target: &[] };
         files.create(parent, name.as_bytes(), new).unwrap().inode

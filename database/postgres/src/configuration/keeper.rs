@@ -17,10 +17,10 @@ use super::ConfigurationReport;
 use super::fallback::{Site, save, trial_parent};
 use super::files::{Part, Parts};
 use super::kept::Kept;
+use super::pending::Pending;
 use super::source::Stored;
-use crate::sql::{Session, after};
 use crate::storage::Storage;
-use crate::{PostgresError, Programs, Server, ServerPaths, doing, overrides};
+use crate::{PostgresError, Programs, Server, ServerPaths, doing};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -29,8 +29,6 @@ const RECHECK_INTERVAL: Duration = Duration::from_secs(300);
 
 /// The same after a failure.
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);
-
-const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Keeps the configuration until it is dropped.
 #[derive(Debug)]
@@ -150,12 +148,12 @@ impl Shared {
             let settled = self.settle(&current);
             if current != checked || clock.now() >= due {
                 let failure = settled.and_then(|()| self.failure(&current));
-                let pending = self.pending_restart();
+                let pending = Pending::ask(&self.places.address(), &|| self.is_over());
                 let is_done = matches!(failure, Ok(None)) && pending.is_ok();
                 report.error = failure.unwrap_or_else(|error| {
                     (!self.is_over()).then(|| format!("it cannot be checked: {error}"))
                 });
-                report.pending_restart = pending.unwrap_or(report.pending_restart);
+                report.pending_restart = pending.map_or(report.pending_restart, |own| own.names);
                 due = clock.now().after(if is_done { RECHECK_INTERVAL } else { RETRY_INTERVAL });
                 checked = current;
             }
@@ -188,7 +186,8 @@ impl Shared {
         }
     }
 
-    /// A fallback is reported until the user changes the configuration, or removes what it rejected.
+    /// A fallback is reported until the user changes the configuration, or removes what it
+    /// rejected.
     fn end_fallback(&self, is_repaired: bool) -> Result<(), PostgresError> {
         let Some(fallback) = self.kept.lock().fallback.clone() else { return Ok(()) };
         let rejected = &fallback.rejected;
@@ -198,22 +197,5 @@ impl Shared {
             self.change(|kept| kept.fallback = None)?;
         }
         Ok(())
-    }
-
-    fn pending_restart(&self) -> Result<Vec<String>, PostgresError> {
-        let is_late = after(QUERY_TIMEOUT);
-        let is_over = &|| is_late() || self.is_over();
-        let session = Session::connect(&self.places.address(), is_over)?;
-        // This view sets `pending_restart` as a reload would.
-        let in_files = session.ask("select lower(name) from pg_file_settings", is_over)?;
-        let query = "select coalesce(json_agg(json_build_array(name, source = 'configuration \
-            file') order by name), '[]') from pg_settings where pending_restart";
-        let flagged: Vec<(String, bool)> = session.json(query, is_over)?;
-        // The flag outlasts a change that was taken back.
-        let pending = flagged.into_iter().filter(|(name, was_in_files)| {
-            (*was_in_files || in_files.lines().any(|line| line == name))
-                && overrides::names().all(|forced| forced != name)
-        });
-        Ok(pending.map(|(name, _)| name).collect())
     }
 }

@@ -1,7 +1,7 @@
 //! Where configuration files are read. Paths start at the volume's root.
 
-use std::io;
 use std::path::Path;
+use std::{fs, io};
 
 use postgres_protocol::escape::escape_literal;
 use quorate_fs::layout::Kind;
@@ -57,7 +57,34 @@ impl Source for Stored<'_> {
     }
 }
 
-/// The same volume at its `mount`, as the server's user sees it.
+/// A volume that another process has mounted, as the server's user sees it.
+pub(super) struct UserView<'a> {
+    pub(super) programs: &'a Programs,
+    pub(super) mount: &'a Path,
+}
+
+impl Source for UserView<'_> {
+    fn file(&self, path: &str, bytes_max: usize) -> Result<Option<Vec<u8>>, PostgresError> {
+        use io::ErrorKind::{IsADirectory, NotFound};
+        match self.programs.files().read(&self.mount.join(path)) {
+            Ok(bytes) if bytes.len() > bytes_max => Err(too_large(path, bytes_max)),
+            Err(error) if matches!(error.kind(), NotFound | IsADirectory) => Ok(None),
+            read => read.map(Some).map_err(doing(READING)),
+        }
+    }
+
+    fn directory(&self, path: &str) -> Result<Option<Vec<String>>, PostgresError> {
+        let name =
+            |entry: io::Result<fs::DirEntry>| Ok(entry?.file_name().to_string_lossy().into());
+        let entries = fs::read_dir(self.mount.join(path)).ok();
+        entries
+            .map(|all| all.map(name).collect::<io::Result<_>>())
+            .transpose()
+            .map_err(doing(READING))
+    }
+}
+
+/// A volume in this process, with its links followed as the server's user.
 pub(super) struct Mounted<'a> {
     pub(super) programs: &'a Programs,
     pub(super) mount: &'a Path,

@@ -15,8 +15,10 @@ use procfs::{Current, Meminfo};
 use quorate_fs::layout::BLOCK_BYTES;
 use quorate_fs::tree::Ownership;
 use rustix::fs::{CWD, Mode, mkfifoat};
+use serde::{Deserialize, Serialize};
 
 use super::files::{Contents, FILE_BYTES_MAX, FileSet, Parts};
+use super::references::resolve;
 use super::source::Source;
 use crate::logs::ServerLog;
 use crate::overrides::{self, Role};
@@ -61,7 +63,8 @@ const SETTINGS: [&str; 13] = [
 const MISTAKES: [&str; 2] = ["F0000 ", "2201B "];
 
 /// A server's files, without its tables and its WAL.
-pub(crate) struct Trial(FileSet);
+#[derive(Clone, Debug, Deserialize, Serialize)]
+pub struct Trial(FileSet);
 
 impl Trial {
     /// Takes what the `parts` need besides from `source`.
@@ -74,7 +77,10 @@ impl Trial {
     }
 
     /// Returns why no primary would start on this machine, if so. It runs below `parent`.
-    pub(crate) fn failure(
+    ///
+    /// # Errors
+    /// The trial cannot run.
+    pub fn failure(
         &self,
         programs: &Programs,
         parent: &Path,
@@ -124,6 +130,13 @@ impl Trial {
             fs::write(path, bytes)?;
             File::open(path)?.set_permissions(PermissionsExt::from_mode(0o600))
         };
+        // Another machine may have sent it.
+        let mut paths = self.0.directories.keys().chain(self.0.files.keys());
+        if let Some(path) =
+            paths.find(|path| resolve("", path).as_ref() != Some(*path) && !path.is_empty())
+        {
+            return Err(io::Error::other(format!("{path} is not on the volume")));
+        }
         for directory in self.0.directories.keys().map(String::as_str).chain(DIRECTORIES) {
             create(&root.join(directory))?;
         }

@@ -5,10 +5,14 @@ use std::path::Path;
 
 use serde::Deserialize;
 
+use crate::configuration::files::ALTERED;
+use crate::configuration::pending;
 use crate::configuration::references::resolve;
 use crate::sql::Session;
 use crate::storage::Storage;
-use crate::{DATA, PostgresError, Programs, ServerAddress, datadir, doing, overrides, put, store};
+use crate::{
+    DATA, PostgresError, Programs, ServerAddress, datadir, doing, overrides, put, settings, store,
+};
 
 /// What a running server has loaded.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq)]
@@ -17,6 +21,8 @@ pub(super) struct Loaded {
     settings: Option<String>,
     /// Its `server_version`.
     release: String,
+    /// When it started. For a replica, that is when the primary did that it started beside.
+    started: String,
 }
 
 /// How a replica's server is older than its primary.
@@ -74,18 +80,23 @@ impl Loaded {
         Self::ask(&Session::connect(server, is_over)?, is_over)
     }
 
-    /// Returns that of a replica which has started with the settings of this primary.
+    /// Returns that of a replica which has started with the settings of this primary, unless it
+    /// `is_ahead` of those.
     pub(super) fn of_replica(
         self,
         replica: &ServerAddress,
+        is_ahead: bool,
         is_over: &dyn Fn() -> bool,
     ) -> Result<Self, PostgresError> {
-        Ok(Self { release: Self::of(replica, is_over)?.release, ..self })
+        let own = Self::of(replica, is_over)?;
+        let settings = if is_ahead { own.settings } else { self.settings };
+        Ok(Self { settings, release: own.release, started: self.started })
     }
 
     fn ask(session: &Session, is_over: &dyn Fn() -> bool) -> Result<Self, PostgresError> {
         let query = format!(
             "select json_build_object('release', current_setting('server_version'),
+               'started', extract(epoch from pg_postmaster_start_time())::text,
                'settings', md5(string_agg(name || '=' || setting, ' ' order by name)))
              from pg_settings where context = 'postmaster' and source = 'configuration file'
                and name <> all({}) and sourcefile not like '%/{}'",
@@ -101,7 +112,7 @@ impl Loaded {
         primary: &Self,
         installed: impl FnOnce() -> Option<String>,
     ) -> Option<Difference> {
-        if self.settings != primary.settings {
+        if self.settings != primary.settings && self.started != primary.started {
             return Some(Difference::Settings);
         }
         let (own, other) = (version(&self.release), version(&primary.release));
@@ -157,12 +168,33 @@ pub(super) fn withhold_pending(
         let kept = lines.map(|(line, own)| if own == number { b"\n" } else { line });
         store(programs, &mount.join(file), Vec::from_iter(kept).concat())?;
     }
-    let line = |(name, value): &(String, String)| {
-        format!("\n{name} = '{}'\n", value.replace('\\', "\\\\").replace('\'', "''"))
-    };
-    let lines = String::from_iter(running.iter().map(line));
-    put(programs, &mount.join(DATA).join("postgresql.auto.conf"), &lines)?;
+    pin(programs, mount, running)?;
     Loaded::ask(&session, is_over)
+}
+
+/// Leaves a replica the settings that the `primary` is about to restart with, except for a limit
+/// that this lowers. Returns what the primary has loaded.
+pub(super) fn keep_pending(
+    programs: &Programs,
+    mount: &Path,
+    primary: &ServerAddress,
+    is_over: &dyn Fn() -> bool,
+) -> Result<Loaded, PostgresError> {
+    let session = Session::connect(primary, is_over)?;
+    let limits = pending::limits(&session, is_over)?.into_iter();
+    let lowered = limits.filter(|limit| limit.pending < Some(limit.running));
+    pin(programs, mount, lowered.map(|limit| (limit.name, limit.running.to_string())).collect())?;
+    Loaded::ask(&session, is_over)
+}
+
+/// Overrides the files with these values.
+fn pin(
+    programs: &Programs,
+    mount: &Path,
+    values: Vec<(String, String)>,
+) -> Result<(), PostgresError> {
+    let lines = values.iter().map(|(name, value)| settings::line(name, value));
+    put(programs, &mount.join(ALTERED), &format!("\n{}", String::from_iter(lines)))
 }
 
 #[cfg(test)]
@@ -171,7 +203,11 @@ mod tests {
 
     #[test]
     fn a_replica_is_replaced_only_if_that_brings_it_closer_to_its_primary() {
-        let loaded = |release: &str| Loaded { settings: None, release: release.into() };
+        let loaded = |release: &str| Loaded {
+            settings: None,
+            release: release.into(),
+            started: release.into(),
+        };
         let restarts = |own, installed: &str| {
             let difference =
                 loaded(own).difference(&loaded("18.10 (a)"), || Some(installed.into()));
@@ -181,7 +217,9 @@ mod tests {
         assert_eq!(restarts("18.11", "18.11"), None);
         assert_eq!(restarts("18.9", "18.10 (a)"), Some(true));
         assert_eq!(restarts("18.9", "18.9 (b)"), Some(false));
-        let other = Loaded { settings: Some(String::new()), ..loaded("18.9") };
+        let behind = Loaded { settings: Some(String::new()), ..loaded("18.9") };
+        assert_eq!(loaded("18.9").difference(&behind, || None), None, "it has yet to restart");
+        let other = Loaded { started: String::new(), ..behind };
         assert_eq!(loaded("18.9").difference(&other, || None), Some(Difference::Settings));
     }
 }

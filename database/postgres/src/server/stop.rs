@@ -11,6 +11,7 @@ use rustix::process::Signal;
 use super::Server;
 use crate::control::ControlFile;
 use crate::delivery::{self, Confirmation, Consumers, Delivery};
+use crate::drained_slots::SlotSessions;
 use crate::mounted::refusal;
 use crate::sql::{Session, after};
 use crate::storage::Storage;
@@ -115,10 +116,11 @@ impl Stop<'_> {
         let session = Session::connect(&server.places.address(), is_late)?;
         let consumers = Consumers::of(&session, is_late)?;
         if delivery == Delivery::Confirmed {
+            let others = SlotSessions::open(&server.places.address(), &session, is_late)?;
             // A smart shutdown admits no new session, and waits for this one.
             server.signal(Signal::TERM);
             let is_lost = &|| self.storage.failure().is_some();
-            match delivery::await_slots(&session, self.consumer_timeout(), is_lost)? {
+            match delivery::await_slots(&session, &others, self.consumer_timeout(), is_lost)? {
                 Confirmation::Needless => {}
                 Confirmation::Through(transaction) => self.confirmed = Some(transaction),
                 Confirmation::Lacking(lacks) => self.undelivered = lacks,

@@ -34,6 +34,9 @@ backtrack_window_lsns = {{ int64 . }}
 memory_mib = {{ int64 . }}
 {{- end }}
 
+[repair]
+replace_after = {{ .Values.storage.replaceAfter | default "365d" | toJson }}
+
 [database]
 allow = {{ .Values.clients.allow | toJson }}
 deny = {{ .Values.clients.deny | toJson }}

@@ -19,7 +19,8 @@ containers:
     env:
       # Commands that run through `kubectl exec` use this too.
       - { name: QUORATE_CONFIG, value: /etc/quorate/quorate.toml }
-      - { name: QUORATE_RUNTIME_DIR, value: /run/quorate }
+      # The AppArmor profile of an Ubuntu host lets fusermount3 mount here, but not below /run.
+      - { name: QUORATE_RUNTIME_DIR, value: /mnt/quorate }
       - name: QUORATE_MACHINE
         valueFrom: { fieldRef: { fieldPath: metadata.name } }
     ports:
@@ -61,7 +62,7 @@ containers:
     volumeMounts:
       - { name: data, mountPath: /var/lib/quorate }
       - { name: configuration, mountPath: /etc/quorate, readOnly: true }
-      - { name: run, mountPath: /run/quorate }
+      - { name: run, mountPath: /mnt/quorate }
       {{- if $postgres }}
       - { name: tmp, mountPath: /tmp }
       - { name: var-tmp, mountPath: /var/tmp }

@@ -38,7 +38,8 @@ pub(super) fn run(
 
     notify(&format!("stopping PostgreSQL {from}"));
     let clock = Clock::start();
-    let (hold, stopped) = server.stop(upgrade.delivery(), is_over)?;
+    // No consumer can read the old version's WAL from the new one.
+    let (hold, stopped) = server.stop(Delivery::Confirmed, is_over)?;
     let mut replace = || -> Result<()> {
         upgrade.run()?;
         confirm()?;

@@ -1,0 +1,81 @@
+//! Who may log in to a server, for comparing two of its states.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use postgres_protocol::escape::escape_literal;
+use serde::Deserialize;
+
+use crate::sql::{Session, after};
+use crate::{PostgresError, ServerAddress, USER};
+
+const TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The most roles that are named.
+const NAMES_MAX: usize = 20;
+
+const QUERY: &str = "select json_build_object(
+    'roles', (select json_object_agg(rolname, rolpassword) from pg_authid where rolcanlogin),
+    'files', (select json_object_agg(name, encode(sha256(pg_read_binary_file(setting)), 'hex'))
+        from pg_settings where name in ('hba_file', 'ident_file')))";
+
+/// The passwords and the access rules of a server. It has no `Debug`, because of the verifiers.
+#[derive(Deserialize)]
+pub struct Logins {
+    /// The password verifier of each role that may log in.
+    roles: BTreeMap<String, Option<String>>,
+    /// A digest of each file of rules, by its setting.
+    files: BTreeMap<String, String>,
+}
+
+impl Logins {
+    /// Asks `server`.
+    ///
+    /// # Errors
+    /// It does not answer in time.
+    pub fn of(server: &ServerAddress) -> Result<Self, PostgresError> {
+        let is_late = &after(TIMEOUT);
+        Session::connect(server, is_late)?.json(QUERY, is_late)
+    }
+
+    /// Gives the superuser of `server` the password that it has here, and returns what else is
+    /// different there.
+    ///
+    /// # Errors
+    /// It does not answer in time.
+    pub fn carry_over(&self, server: &ServerAddress) -> Result<Vec<String>, PostgresError> {
+        let mut now = Self::of(server)?;
+        if let Some((verifier, present)) = self.roles.get(USER).zip(now.roles.get_mut(USER))
+            && verifier != present
+        {
+            let password = verifier.as_deref().map_or("null".into(), escape_literal);
+            let is_late = &after(TIMEOUT);
+            let statement = format!("alter role {USER} password {password}");
+            Session::connect(server, is_late)?.ask(&statement, is_late)?;
+            present.clone_from(verifier);
+        }
+        Ok(self.differences(&now))
+    }
+
+    fn differences(&self, now: &Self) -> Vec<String> {
+        let mut groups = BTreeMap::<&str, Vec<String>>::new();
+        for name in BTreeSet::from_iter(self.roles.keys().chain(now.roles.keys())) {
+            let change = match (self.roles.get(name), now.roles.get(name)) {
+                (before, after) if before == after => continue,
+                (None, _) => "These roles can log in again",
+                (_, None) => "These roles can no longer log in",
+                (Some(_), Some(_)) => "These roles have an earlier password again",
+            };
+            groups.entry(change).or_default().push(format!("{name:?}"));
+        }
+        let roles = groups.into_iter().map(|(change, mut names)| {
+            let further = names.len().saturating_sub(NAMES_MAX);
+            names.truncate(NAMES_MAX);
+            names.extend((further > 0).then(|| format!("and {further} more")));
+            format!("{change}: {}.", names.join(", "))
+        });
+        let files = [("hba_file", "pg_hba.conf"), ("ident_file", "pg_ident.conf")].into_iter();
+        let files = files.filter(|(key, _)| self.files.get(*key) != now.files.get(*key));
+        roles.chain(files.map(|(_, name)| format!("{name} has its earlier rules again."))).collect()
+    }
+}
