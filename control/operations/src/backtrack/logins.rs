@@ -21,6 +21,10 @@ pub(super) fn settle(dir: &ClusterDir, before: Option<&Logins>) -> Vec<String> {
         if let Some(before) = before {
             return Ok(before.carry_over(server)?);
         }
+        // The commands of a local cluster need no password, and its file may be out of date.
+        if dir.running()?.machines.is_none() {
+            return Ok(vec![format!("{unknown}.")]);
+        }
         internal_role::set_password(server, &database::password(&dir.directory)?)?;
         Ok(vec![format!("{unknown}, but `{USER}` has the one in {}.", database::PASSWORD_FILE)])
     };
