@@ -35,6 +35,8 @@ fn settings_and_rules_are_checked_applied_and_rolled_back() {
     let first = started();
     query(home, "alter system set work_mem = '5MB'");
     declare(&up, "work_mem = '6MB'");
+    fs::write(home.join("pg_hba.conf"), "").unwrap();
+    assert!(refusal().contains("has no rule"));
     fs::write(home.join("pg_hba.conf"), RULES).unwrap();
     let planned = apply(&up, &["--dry-run"]);
     let change = json!({"name": "work_mem", "from": "5MB", "to": "6MB", "action": "reload"});

@@ -1,7 +1,7 @@
 //! What a command needs to use a cluster of several machines, from any machine.
 
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
@@ -109,7 +109,13 @@ impl ClusterConfig {
         let listed = if required.is_empty() { optional } else { required };
         let hosts = listed.iter().map(|machine| machine.host.to_string()).collect();
         let port = if is_read_only { self.ports.read_only } else { self.ports.postgres };
-        Connection::new(hosts, port, self.certificates.join(AUTHORITY_FILE))
+        Connection::new(hosts, port, self.client_authority())
+    }
+
+    /// The machines' certificate may have been replaced by one of another authority.
+    fn client_authority(&self) -> PathBuf {
+        let chosen = std::env::var_os("PGSSLROOTCERT");
+        chosen.map_or_else(|| self.certificates.join(AUTHORITY_FILE), PathBuf::from)
     }
 
     /// Returns a `psql` command for an endpoint of a machine that responds.
@@ -124,10 +130,7 @@ impl ClusterConfig {
         let host = self.machines.get(session.machine()).ok_or("no machine")?.host.to_string();
         let port = if is_read_only { self.ports.read_only } else { self.ports.postgres };
         let mut psql = psql::command(&host, port, &password);
-        // The machines' certificate may have been replaced by one of another authority.
-        let authority = std::env::var_os("PGSSLROOTCERT");
-        let authority = authority.unwrap_or_else(|| self.certificates.join(AUTHORITY_FILE).into());
-        psql.env("PGSSLMODE", "verify-full").env("PGSSLROOTCERT", authority);
+        psql.env("PGSSLMODE", "verify-full").env("PGSSLROOTCERT", self.client_authority());
         Ok(psql)
     }
 

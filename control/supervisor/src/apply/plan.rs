@@ -16,6 +16,7 @@ use super::bundle::{self, Verdict};
 use super::rollout::Rollout;
 use crate::config::on_machine;
 use crate::context::Context;
+use crate::halt::Halt;
 use crate::inspection::Inspection;
 
 /// The most changes that a report lists, and the most characters of a value. The journal keeps it.
@@ -26,6 +27,11 @@ const VALUE_CHARACTERS_MAX: usize = 200;
 pub(super) fn make(context: &Context, files: &Files, operation: String) -> Result<Rollout> {
     let mut bundle = files.clone();
     let [rules, maps] = [RULES_FILE, MAPS_FILE].map(|name| bundle.remove(name));
+    let is_rule = |line: &str| line.trim().chars().next().is_some_and(|first| first != '#');
+    if rules.as_ref().is_some_and(|rules| !rules.lines().any(is_rule)) {
+        bail!(Invalid, "{RULES_FILE} has no rule, so no client could connect";
+            "start from the current rules, or remove the file to keep them");
+    }
     let config = bundle::candidate(context, &bundle)?;
     let mut rollout = Rollout { operation, ..Rollout::default() };
     let verdicts = inspect_machines(context, &bundle, &mut rollout.report)?;
@@ -42,12 +48,19 @@ pub(super) fn make(context: &Context, files: &Files, operation: String) -> Resul
     rollout.sets_password = rollout.report.changes.iter().any(|own| own.name == PASSWORD_FILE);
     match lack_of_primary(context) {
         None => plan_postgres(context, declared, &verdicts, &mut rollout)?,
+        Some(reason) if rollout.sets_password && context.halt() == Some(Halt::Stopped) => {
+            bail!(Refused, "the new password cannot be set, because {reason}. Nothing was changed";
+                "run `quorate pg start` first");
+        }
         Some(reason) => {
             if std::mem::take(&mut rollout.sets_password)
                 || settings.is_some()
                 || rules.or(maps).is_some()
             {
-                rollout.report.notes.push(format!("PostgreSQL is left as it is, because {reason}"));
+                rollout
+                    .report
+                    .notes
+                    .push(format!("the database is left as it is, because {reason}"));
             }
         }
     }
@@ -68,7 +81,7 @@ fn lack_of_primary(context: &Context) -> Option<&'static str> {
         .region()
         .map_or(context.config.database.secondary, |region| region.role != RegionRole::Primary);
     if context.halt().is_some() {
-        Some("it is not running")
+        Some("PostgreSQL is not running")
     } else if is_secondary {
         Some("this is a secondary region")
     } else {
