@@ -93,7 +93,12 @@ fn the_program_accepts_every_command() {
 #[test]
 fn every_series_in_alerts_and_dashboards_is_served() {
     let up = Up::start(&directory("operations-series"));
-    let (_, metrics) = get(&up.page(), "/metrics");
+    let mut metrics = String::new();
+    // The histogram is absent from a poll in which the writer has not responded.
+    crate::support::wait_until("the writer is reported", || {
+        metrics = get(&up.page(), "/metrics").1;
+        metrics.contains("quorate_writer_up 1")
+    });
     up.down();
     let types = metrics.lines().filter_map(|line| line.strip_prefix("# TYPE ")?.split_once(' '));
     let served: BTreeSet<String> = types
