@@ -86,7 +86,8 @@ fn each_is_refused_and_then_undone(name: &str, mistakes: &[(&str, &str, &str)]) 
 
         fail_over(&up);
         assert!(report(&up)["fallback"]["cause"].to_string().contains(word), "{line}");
-        assert_eq!(fs::read_to_string(path(&up, file)).unwrap(), before, "{line}");
+        let restored = fs::read_to_string(path(&up, file)).unwrap();
+        assert_eq!(restored.replace(&format!("\n# {line}\n"), ""), before, "{line}");
         let rejected = path(&up, &format!("{file}.rejected"));
         assert!(fs::read_to_string(&rejected).unwrap().contains(line), "{line}");
         fs::remove_file(rejected).unwrap();
@@ -163,12 +164,40 @@ fn a_setting_that_only_the_database_rules_out_is_undone() {
     succeed(&["pg", "switch", "--dir", text(home)]);
     assert_eq!(report(&up)["pending_restart"], json!([]));
     query(home, "select pg_create_logical_replication_slot('slot', 'test_decoding')");
+    query(home, "alter system set work_mem = '7MB'");
+    query(home, "select pg_reload_conf()");
     query(home, "alter system reset wal_level");
+    wait_until("a restart is pending", || report(&up)["pending_restart"] == json!(["wal_level"]));
     // PostgreSQL 17 and later quote both words.
     let printed = fail(&["pg", "switch", "--dir", text(home)]).replace('"', "");
     assert!(printed.contains("wal_level < logical"), "{printed}");
     assert_eq!(query(home, "show wal_level"), "logical");
+    assert_eq!(query(home, "show work_mem"), "7MB", "this was in effect");
     query(home, "alter system set work_mem = '5MB'");
     wait_until("the next change ends the warning", || report(&up)["fallback"].is_null());
+    up.down();
+}
+
+#[test]
+#[ignore = "system: needs PostgreSQL and FUSE"]
+fn a_fallback_keeps_the_settings_that_were_reloaded_beside_a_mistake() {
+    let up = start("pg-reloaded-settings");
+    let home = &up.directory;
+    let reload = |changes: &[&str], pending: Value| {
+        changes.iter().for_each(|own| _ = query(home, &format!("alter system set {own}")));
+        query(home, "select pg_reload_conf()");
+        wait_until("it is checked", || report(&up)["pending_restart"] == pending);
+    };
+    edit(&up, SETTINGS, "temp_buffers = 9MB");
+    reload(&["shared_preload_libraries = absent"], json!(["shared_preload_libraries"]));
+    let file = path(&up, SETTINGS);
+    fs::write(&file, fs::read_to_string(&file).unwrap().replace("= 9MB", "= 9MG")).unwrap();
+    let pending = json!(["max_files_per_process", "shared_preload_libraries"]);
+    reload(&["work_mem = '7MB'", "max_files_per_process = 900"], pending);
+    let values = "select current_setting('work_mem'), current_setting('temp_buffers')";
+    assert_eq!(query(home, values), "7MB|9MB");
+    fail_over(&up);
+    assert!(report(&up)["fallback"].is_object());
+    assert_eq!(query(home, values), "7MB|9MB");
     up.down();
 }

@@ -13,6 +13,7 @@ use crate::sql::{Session, after};
 use crate::{PostgresError, Programs, ServerView};
 
 pub mod edit;
+mod effective;
 pub(crate) mod fallback;
 pub(crate) mod files;
 pub(crate) mod keeper;
@@ -21,6 +22,7 @@ pub mod pending;
 pub(crate) mod references;
 pub(crate) mod source;
 pub(crate) mod trial;
+pub mod vetting;
 
 pub use self::trial::Trial;
 pub use crate::overrides::is_decided;

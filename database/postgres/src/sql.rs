@@ -108,8 +108,22 @@ impl PostgresError {
     /// Returns the SQLSTATE, if this is an error that a server sent to one of Quorate's sessions.
     #[must_use]
     pub fn sqlstate(&self) -> Option<&str> {
+        Some(&self.server_error()?.code)
+    }
+
+    /// Returns whether this is the error of a server without a free connection.
+    #[must_use]
+    pub fn is_server_full(&self) -> bool {
+        self.sqlstate() == Some(SqlState::TOO_MANY_CONNECTIONS.code())
+    }
+
+    pub(crate) fn server_message(&self) -> Option<&str> {
+        Some(&self.server_error()?.message)
+    }
+
+    fn server_error(&self) -> Option<&ServerError> {
         let Self::Io { error, .. } = self else { return None };
-        Some(&error.get_ref()?.downcast_ref::<ServerError>()?.code)
+        error.get_ref()?.downcast_ref()
     }
 }
 

@@ -34,6 +34,9 @@ pub struct Edit {
     /// The declared settings. The rest of `postgresql.conf` would slow every update of the
     /// metadata.
     settings: Option<BTreeMap<String, String>>,
+    /// The values of `ALTER SYSTEM` to remove, or to put back. Its other values stay, whenever they
+    /// are set.
+    altered: BTreeMap<String, Option<String>>,
     /// The other files.
     files: BTreeMap<String, Contents>,
 }
@@ -146,6 +149,9 @@ impl Source for Edited<'_> {
                 .file(path, bytes_max)?
                 .map(|present| join(split(&present).0, settings)));
         }
+        if path == ALTERED && !self.0.altered.is_empty() {
+            return Ok(self.1.file(path, bytes_max)?.map(|present| self.0.alter(&present)));
+        }
         let own = self.0.files.get(path).map(|contents| Ok(Some(contents.0.clone())));
         own.unwrap_or_else(|| self.1.file(path, bytes_max))
     }
@@ -183,11 +189,10 @@ impl Proposal {
         let mut wanted = Vec::new();
         let mut differences = Vec::new();
         if let Some(settings) = declared.settings {
-            let altered = read(ALTERED)?;
+            let mut altered = assignments(&read(ALTERED)?);
+            altered.retain(|name, _| settings.contains_key(name));
             let mut before = earlier.clone();
-            before.extend(
-                assignments(&altered).into_iter().filter(|(name, _)| settings.contains_key(name)),
-            );
+            before.extend(altered.clone());
             let names = std::collections::BTreeSet::from_iter(before.keys().chain(settings.keys()));
             differences.extend(names.into_iter().map(|name| Difference {
                 name: name.clone(),
@@ -199,8 +204,10 @@ impl Proposal {
                 (edit.settings, undo.settings) = (Some(settings.clone()), Some(earlier.clone()));
             }
             // `ALTER SYSTEM` would override them.
-            let names = Vec::from_iter(settings.keys().map(String::as_str));
-            wanted.push((ALTERED, settings::without(&altered, &names)));
+            for (name, value) in altered {
+                edit.altered.insert(name.clone(), None);
+                undo.altered.insert(name, Some(value));
+            }
         }
         if let Some(rules) = declared.rules {
             wanted.push((RULES, after_own_lines(&[ACCESS, NO_TCP].concat(), rules)));
@@ -213,10 +220,7 @@ impl Proposal {
         for (path, after) in wanted {
             let before = read(path)?;
             if before != after {
-                let is_access = [RULES, MAPS].contains(&path);
-                lines.extend(
-                    is_access.then(|| changed_lines(path, &before, &after)).into_iter().flatten(),
-                );
+                lines.extend(changed_lines(path, &before, &after));
                 edit.files.insert(path.into(), Contents(after));
                 undo.files.insert(path.into(), Contents(before));
             }
@@ -225,7 +229,7 @@ impl Proposal {
         let mut parts = Part::gather_all(&edited)?;
         settings::reset_in(parts.entry(Part::Settings).or_default(), resets);
         Ok(Self {
-            trial: Trial::new(&parts, &edited)?,
+            trial: Trial::new(&parts, &edited)?.strict(edit.settings.is_some()),
             has_undeclared_settings: declared.settings.is_none() && !earlier.is_empty(),
             settings: differences,
             edit,
@@ -239,7 +243,19 @@ impl Edit {
     /// Returns whether it changes nothing.
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.settings.is_none() && self.files.is_empty()
+        *self == Self::default()
+    }
+
+    /// Returns the new contents of `postgresql.auto.conf`.
+    fn alter(&self, present: &[u8]) -> Vec<u8> {
+        let removed = self.altered.iter().filter(|(_, value)| value.is_none());
+        let mut contents = settings::without(present, &Vec::from_iter(removed.map(|own| &**own.0)));
+        let later = assignments(present);
+        for (name, value) in self.altered.iter().filter(|(name, _)| !later.contains_key(*name)) {
+            let line = value.iter().map(|value| format!("\n{}", settings::line(name, value)));
+            contents.extend(line.flat_map(String::into_bytes));
+        }
+        contents
     }
 
     /// Replaces the files in the volume at `mount`, each atomically.
@@ -248,9 +264,9 @@ impl Edit {
     /// One cannot be written.
     pub fn install(&self, programs: &Programs, mount: &Path) -> Result<(), PostgresError> {
         // A setting is in `postgresql.conf` before `postgresql.auto.conf` loses it.
-        let paths =
-            self.settings.iter().map(|_| SETTINGS).chain(self.files.keys().map(|own| &**own));
-        for path in paths {
+        let settings = self.settings.iter().map(|_| SETTINGS);
+        let altered = (!self.altered.is_empty()).then_some(ALTERED);
+        for path in settings.chain(altered).chain(self.files.keys().map(String::as_str)) {
             let contents =
                 Edited(self, &UserView { programs, mount }).file(path, FILE_BYTES_MAX)?;
             contents.map(|contents| store(programs, &mount.join(path), &contents)).transpose()?;
@@ -291,6 +307,20 @@ mod tests {
         assert!(again.edit.is_empty() && again.settings.is_empty());
         let undeclared = Proposal::of(&edited, Declared::default(), &[]).unwrap();
         assert!(undeclared.edit.is_empty() && undeclared.has_undeclared_settings);
+    }
+
+    #[test]
+    fn neither_an_edit_nor_its_rollback_drops_a_later_alter_system() {
+        let settings = BTreeMap::from(["a", "b"].map(|name| (name.into(), "2".into())));
+        let declared = Declared { settings: Some(&settings), ..Declared::default() };
+        let volume = |altered| BTreeMap::from([(SETTINGS, ""), (ALTERED, altered)]);
+        let proposal = Proposal::of(&volume("a = '1'\nb = '1'\n"), declared, &[]).unwrap();
+        let altered = |edit, present| {
+            let contents = Edited(edit, &volume(present)).file(ALTERED, 0).unwrap().unwrap();
+            Vec::from_iter(assignments(&contents).into_iter().map(|(name, value)| name + &value))
+        };
+        assert_eq!(altered(&proposal.edit, "a = '1'\nb = '1'\nc = '3'\n"), ["c3"]);
+        assert_eq!(altered(&proposal.undo, "b = '3'\nc = '3'"), ["a1", "b3", "c3"]);
     }
 
     #[test]

@@ -90,7 +90,7 @@ impl Site<'_> {
 
     /// Runs `start`. A trial has no database, so it misses a setting that only this one rules out,
     /// such as too few replication slots. After two failures that `blame` puts on the server, the
-    /// settings of the last start are therefore tried too. They stay only if they help.
+    /// settings that were in effect last are therefore tried too. They stay only if they help.
     pub(crate) fn start<T, E: From<PostgresError>>(
         self,
         epoch: u64,

@@ -40,7 +40,7 @@ pub(crate) struct Kept {
     /// The system identifier. An import or an upgrade brings another configuration.
     system: u64,
     parts: BTreeMap<Part, History>,
-    /// The settings of the last start, once a reload has replaced them.
+    /// The settings without the changes that wait for a restart, unless they are the working ones.
     started: Option<FileSet>,
     /// What is being written over the user's files.
     pub(super) restoring: Parts,
@@ -99,13 +99,25 @@ impl Kept {
         }
     }
 
+    /// Records the settings that the primary has in effect. They become the working ones too,
+    /// unless those are its `current` files, whose pending changes the next start is to apply.
+    pub(super) fn run_with(&mut self, effective: FileSet, current: &FileSet) {
+        let history = self.parts.entry(Part::Settings).or_default();
+        if history.untried.is_empty() {
+            if history.working.as_ref() != Some(current) {
+                history.working = Some(effective.clone());
+            }
+            self.started = Some(effective).filter(|own| history.working.as_ref() != Some(own));
+        }
+    }
+
     /// Returns the parts that are known to work, and those of `current` for the others.
     pub(super) fn working(&self, current: &Parts) -> Parts {
         let known = self.parts.iter().filter_map(|(part, own)| Some((*part, own.working.clone()?)));
         current.clone().into_iter().chain(known).collect()
     }
 
-    /// Returns the settings with which the last primary started.
+    /// Returns the settings that the last primary had in effect.
     pub(super) fn started(&self) -> Option<&FileSet> {
         self.started.as_ref().or(self.parts.get(&Part::Settings)?.working.as_ref())
     }

@@ -62,9 +62,16 @@ const SETTINGS: [&str; 13] = [
 /// user name maps after those, and then admits no session of Quorate's.
 const MISTAKES: [&str; 2] = ["F0000 ", "2201B "];
 
+/// Those of an invalid value and an unknown name. For a library's setting, a server only warns.
+const IGNORED: [&str; 2] = ["22023 ", "42602 "];
+
 /// A server's files, without its tables and its WAL.
 #[derive(Clone, Debug, Deserialize, Serialize)]
-pub struct Trial(FileSet);
+pub struct Trial {
+    set: FileSet,
+    /// Whether a setting that the server ignores is a failure.
+    is_strict: bool,
+}
 
 impl Trial {
     /// Takes what the `parts` need besides from `source`.
@@ -73,7 +80,11 @@ impl Trial {
         for path in SKELETON {
             set.files.insert(path.into(), source.file(path, FILE_BYTES_MAX)?.map(Contents));
         }
-        Ok(Self(set))
+        Ok(Self { set, is_strict: false })
+    }
+
+    pub(super) fn strict(self, is_strict: bool) -> Self {
+        Self { is_strict, ..self }
     }
 
     /// Returns why no primary would start on this machine, if so. It runs below `parent`.
@@ -113,7 +124,8 @@ impl Trial {
         let words = log.tail().replace(&format!("{}/", data.display()), "");
         server::abort(&mut postmaster);
         let lines = || words.lines().map(str::trim_start);
-        let has_mistake = lines().any(|line| MISTAKES.iter().any(|code| line.starts_with(code)));
+        let mut codes = MISTAKES.iter().chain(IGNORED.iter().filter(|_| self.is_strict));
+        let has_mistake = codes.any(|code| lines().any(|line| line.starts_with(code)));
         match exit? {
             Some(status) if status.code().is_none() => {
                 Err(PostgresError::Failed { program: "postgres", status, words })
@@ -131,16 +143,16 @@ impl Trial {
             File::open(path)?.set_permissions(PermissionsExt::from_mode(0o600))
         };
         // Another machine may have sent it.
-        let mut paths = self.0.directories.keys().chain(self.0.files.keys());
+        let mut paths = self.set.directories.keys().chain(self.set.files.keys());
         if let Some(path) =
             paths.find(|path| resolve("", path).as_ref() != Some(*path) && !path.is_empty())
         {
             return Err(io::Error::other(format!("{path} is not on the volume")));
         }
-        for directory in self.0.directories.keys().map(String::as_str).chain(DIRECTORIES) {
+        for directory in self.set.directories.keys().map(String::as_str).chain(DIRECTORIES) {
             create(&root.join(directory))?;
         }
-        for (path, contents) in &self.0.files {
+        for (path, contents) in &self.set.files {
             let Some(Contents(bytes)) = contents else { continue };
             create(&root.join(path).with_file_name(""))?;
             write(&root.join(path), bytes)?;

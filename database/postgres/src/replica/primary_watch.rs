@@ -13,7 +13,6 @@ use postgres_protocol::escape::escape_literal;
 use quorate_preload::rounds::Reads;
 use quorate_runtime::clock::{Clock, Timestamp};
 use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
-use tokio_postgres::error::SqlState;
 
 use super::LEADER;
 use super::configuration::ReplicaFiles;
@@ -134,10 +133,10 @@ impl Poller {
                 Err(PostgresError::Ended) => Some("it does not respond".into()),
                 Err(error) => Some(error.to_string()),
             };
-            let code = polled.as_ref().err().and_then(PostgresError::sqlstate);
             self.update(|shared| {
                 shared.report.failure = failure;
-                shared.report.is_primary_full = code == Some(SqlState::TOO_MANY_CONNECTIONS.code());
+                shared.report.is_primary_full =
+                    polled.as_ref().is_err_and(PostgresError::is_server_full);
             });
             thread::sleep(if polled.is_ok() { POLL_INTERVAL } else { RETRY_DELAY });
         }
