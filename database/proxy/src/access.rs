@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use ipnet::IpNet;
 
+use crate::protocol::Refusal;
 use crate::watched::WatchedFile;
 
 /// A range of IP addresses in CIDR notation, or a single address.
@@ -88,8 +89,14 @@ impl AccessControl {
         Self(Some(Arc::new(WatchedFile::new(path, rules, Box::new(load)))))
     }
 
-    pub(crate) fn admits(&self, address: IpAddr) -> bool {
-        self.0.as_ref().is_none_or(|rules| rules.get().admits(address))
+    pub(crate) fn check(&self, address: IpAddr) -> Result<(), Refusal> {
+        self.0.as_ref().is_none_or(|rules| rules.get().admits(address)).ok_or_else(|| {
+            let why = format!(
+                "connections from {address} are not allowed. Hint: see the cluster's `allow` and \
+                 `deny` settings"
+            );
+            Refusal::new("28000", why)
+        })
     }
 }
 
@@ -110,7 +117,7 @@ mod tests {
             let deny = text.split_whitespace().map(str::parse).collect::<Result<_, _>>()?;
             Ok(AddressRules { allow: Vec::new(), deny })
         });
-        let is_admitted = || access.admits("10.0.0.1".parse().unwrap());
+        let is_admitted = || access.check("10.0.0.1".parse().unwrap()).is_ok();
         assert!(!is_admitted());
         std::fs::write(&path, "").unwrap();
         assert!(!is_admitted());

@@ -22,6 +22,9 @@ use rustls::crypto::aws_lc_rs;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use rustls::server::ParsedCertificate;
+use x509_parser::der_parser::{Oid, oid};
+use x509_parser::oid_registry::{OID_PKCS1_MD5WITHRSAENC, OID_PKCS1_SHA1WITHRSA};
+use x509_parser::public_key::PublicKey;
 
 use crate::channel_binding;
 use crate::watched::WatchedFile;
@@ -39,6 +42,11 @@ const AUTHORITY: (&str, &str) = ("Quorate authority", "ca.key");
 
 /// The ALPN protocol of clients that use direct TLS negotiation.
 const ALPN: &[u8] = b"postgresql";
+
+/// The limits of OpenSSL's security level 2.
+const RSA_BITS_MIN: usize = 2048;
+const WEAK_SIGNATURES: [Oid<'static>; 3] =
+    [OID_PKCS1_MD5WITHRSAENC, OID_PKCS1_SHA1WITHRSA, oid!(1.2.840.10045.4.1)];
 
 /// A certificate with its key, ready for connections.
 #[derive(Clone, Debug)]
@@ -167,8 +175,12 @@ fn read(folder: &Path) -> Result<Identity, Box<dyn Error>> {
     let path = folder.join(CERTIFICATE_FILE);
     let read = || identity(user_file::read(&path)?);
     read().map_err(|error| {
+        let hint = match path.exists() {
+            true => "it needs the certificate, its chain and its key. Or create",
+            false => "create",
+        };
         format!(
-            "cannot load the PostgreSQL server certificate and key from {}: {error}. Hint: create \
+            "cannot load the PostgreSQL server certificate and key from {}: {error}. Hint: {hint} \
              them with `quorate certify --postgres NAME`",
             path.display()
         )
@@ -176,16 +188,36 @@ fn read(folder: &Path) -> Result<Identity, Box<dyn Error>> {
     })
 }
 
+/// Fails for a certificate that OpenSSL refuses by default. No server would start with it.
+fn check_strength(certificate: &CertificateDer<'_>) -> Result<(), Box<dyn Error>> {
+    let (_, own) = x509_parser::parse_x509_certificate(certificate)?;
+    let subject = own.subject();
+    let algorithm = &own.signature_algorithm.algorithm;
+    if WEAK_SIGNATURES.contains(algorithm) && subject != own.issuer() {
+        return Err(format!("the SHA-1 or MD5 signature of {subject} is too weak").into());
+    }
+    match own.public_key().parsed() {
+        Ok(PublicKey::RSA(key)) if key.key_size() < RSA_BITS_MIN => {
+            Err(format!("the key of {subject} is too weak, with {} bits", key.key_size()).into())
+        }
+        Ok(_) | Err(_) => Ok(()),
+    }
+}
+
 fn identity(pem: String) -> Result<Identity, Box<dyn Error>> {
     let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem.as_bytes()).collect();
     let chain = chain.map_err(|error| pem_problem(&error))?;
+    chain.iter().try_for_each(check_strength)?;
     let binding =
         channel_binding::server_end_point(chain.first().ok_or("it contains no certificate")?);
     let key = PrivateKeyDer::from_pem_slice(pem.as_bytes())
         .map_err(|error| format!("it contains no private key ({})", pem_problem(&error)))?;
     let config = ServerConfig::builder_with_provider(Arc::new(aws_lc_rs::default_provider()));
     let config = config.with_safe_default_protocol_versions()?.with_no_client_auth();
-    let mut config = config.with_single_cert(chain, key)?;
+    let mut config = config.with_single_cert(chain, key).map_err(|error| match error {
+        rustls::Error::InconsistentKeys(_) => "the key is not that of its first certificate".into(),
+        other => other.to_string(),
+    })?;
     config.alpn_protocols = vec![ALPN.to_vec()];
     // PostgreSQL's clients do not resume sessions.
     config.send_tls13_tickets = 0;

@@ -147,16 +147,9 @@ impl Endpoint {
         } else {
             (&capacity.starting_local, LOCAL_PACKET_TIMEOUT)
         };
-        let admission = if access.admits(address.ip()) {
-            capacity.clients.acquire().ok_or_else(too_many_clients)
-        } else {
-            let why = format!(
-                "connections from {} are not allowed. Hint: see the cluster's `allow` and `deny` \
-                 settings",
-                address.ip()
-            );
-            Err(Refusal::new("28000", why))
-        };
+        let admission = access
+            .check(address.ip())
+            .and_then(|()| capacity.clients.acquire().ok_or_else(too_many_clients));
         let origin = Origin::Network(Offer { client: address, endpoint: client.local_addr()? });
         let mut client = Stream::new(client);
         client.is_peeking = admission.is_ok();

@@ -389,6 +389,18 @@ fn idle_connections_take_no_startup_thread_and_yield_to_new_clients() {
     assert_eq!(Message::take(&mut received).unwrap().unwrap().sqlstate(), b"53300");
 }
 
+/// A machine that returns learns of the primary and of new rules together.
+#[test]
+fn a_client_that_is_denied_while_it_waits_is_refused() {
+    let stage = Stage::new();
+    let (mut client, mut received) = (stage.negotiate(), Vec::new());
+    send(&client, STARTUP);
+    fs::write(stage.home.path().join("deny"), "127.0.0.1").unwrap();
+    stage.answer(std::iter::repeat(WELCOME.to_vec()));
+    client.read_to_end(&mut received).unwrap();
+    assert_eq!(Message::take(&mut received).unwrap().unwrap().sqlstate(), b"28000");
+}
+
 #[test]
 fn address_rules_follow_their_file_while_it_is_valid() {
     let stage = Stage::new();

@@ -128,6 +128,12 @@ impl Startup {
                 ),
                 None => router.candidates(turn, lsn, waited),
             };
+            // A machine that returns learns of new rules just before it learns of the servers.
+            if let Origin::Network(offer) = &self.origin
+                && let Err(refusal) = self.shared.access.check(offer.client.ip())
+            {
+                return packet.map_or(Ok(Found::NeedsPacket), |_| Err(refusal.into()));
+            }
             for route in candidates {
                 let is_replica = route.is_replica;
                 // A replica serves without a writer, but stops when the primary pauses.
