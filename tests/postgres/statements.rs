@@ -57,6 +57,12 @@ fn the_statements_of_every_server_are_listed_and_their_text_needs_credentials() 
     assert!(table.contains(&format!("blocked by {pid}")) && table.contains("id = 4711"), "{table}");
     assert!(table.contains("pg_sleep(300)") && !table.contains('\u{1b}'), "{table}");
 
+    let mut idle = Psql::connect(home);
+    idle.query("select pg_advisory_lock(7)").unwrap();
+    let _second_waiter = start_client(&[], "select pg_advisory_xact_lock(7)");
+    wait_until("an idle blocker is listed", || list().to_string().contains("pg_advisory_lock(7)"));
+    succeed(&["pg", "psql", "--dir", text(home), "--on", "primary", "-c", "create table new ()"]);
+
     let (code, public) = get(&up.page(), "/queries.json");
     assert!(code == 200 && public.contains("blocked_by") && !public.contains("select"), "{public}");
     assert_eq!(get(&up.page(), "/queries.json?text").0, 401);
@@ -66,7 +72,7 @@ fn the_statements_of_every_server_are_listed_and_their_text_needs_credentials() 
     curl.args(["-s", "--noproxy", "*", "-u", &format!(":{}", token.trim()), &url]);
     assert!(output_of(&mut curl).contains("id = 4711"));
     let metrics = get(&up.page(), "/metrics").1;
-    assert!(metrics.contains("blocked_connections{server=\"primary\"} 1\n"), "{metrics}");
+    assert!(metrics.contains("blocked_connections{server=\"primary\"} 2\n"), "{metrics}");
     assert!(metrics.contains("postgres_connections{server=\"reader1\"} 1\n"), "{metrics}");
     up.down();
 }
@@ -87,9 +93,12 @@ fn the_status_tells_what_has_failed_over_and_what_is_about_to_break() {
     assert_eq!(overview()["server_versions"], json!({"primary": release}));
 
     query(home, "create role app login password 'first'; create role former login");
+    query(home, "create role admin login superuser");
     let point = restore_point(home, "select pg_logical_emit_message(true, '', '')");
     query(home, "alter role app password 'second'; drop role former");
-    query(home, "copy (select '') to program 'echo \"#\" >>pg_hba.conf'");
+    query(home, "alter role admin nosuperuser");
+    query(home, "alter system set work_mem = '7MB'");
+    query(home, "copy (select '#') to program 'cat >>pg_hba.conf'");
     fs::write(home.join("postgres.password"), "rotated").unwrap();
     pg(&up, &["password"]);
     pg(&up, &["switch"]);
@@ -98,6 +107,8 @@ fn the_status_tells_what_has_failed_over_and_what_is_about_to_break() {
     let changes = [
         "These roles can log in again: \"former\".",
         "These roles have an earlier password again: \"app\".",
+        "These roles have their earlier attributes or memberships again: \"admin\".",
+        "These settings have their earlier values again: work_mem.",
         "pg_hba.conf has its earlier rules again.",
     ];
     assert_eq!(result["access"], json!(changes));

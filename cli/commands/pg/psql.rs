@@ -12,6 +12,7 @@ use quorate_spec::database::{self, PASSWORD_FILE};
 use quorate_spec::locate::ClusterDir;
 use quorate_spec::reports::Reports;
 use quorate_spec::{Result, bail};
+use quorate_status::health::PRIMARY;
 use serde_json::json;
 
 use crate::Outcome;
@@ -32,7 +33,7 @@ pub(super) struct Psql {
     /// Connect to the read-only endpoint
     #[arg(long)]
     read_only: bool,
-    /// Connect to this read replica, such as reader1
+    /// Connect to this read replica, such as reader1, or to `primary`
     #[arg(long, value_name = "REPLICA")]
     on: Option<String>,
     /// Arguments for psql; they must follow the options of this command
@@ -42,6 +43,9 @@ pub(super) struct Psql {
 
 impl Psql {
     pub(super) fn execute(mut self) -> Outcome {
+        if self.on.take_if(|name| name == PRIMARY).is_some() && self.read_only {
+            return Err("the read-only endpoint cannot select the primary".into());
+        }
         self.read_only |= self.on.is_some();
         let mut psql = match self.cluster.select()? {
             Cluster::Local(dir) => self.local(&dir)?,

@@ -71,6 +71,8 @@ pub(crate) fn render(Queries { servers }: &Queries) -> String {
     }
     let headings = ["server", ">pid", "user", "database", "state", ">for", "statement"];
     parts.push(match running.is_empty() {
+        true if servers.iter().all(|own| own.problem.is_some()) => return parts.join("\n\n"),
+        true if !parts.is_empty() => "No statement is running on the other servers.".into(),
         true => "No statement is running.".into(),
         false => format!("Running:\n{}", table::render(headings, running)),
     });

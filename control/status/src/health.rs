@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use crate::probe::{REPLY_TIMEOUT, Reply, Vitals};
 
 /// What the primary is called among the servers.
-pub(crate) const PRIMARY: &str = "primary";
+pub const PRIMARY: &str = "primary";
 
 const NO_SUPERVISOR: &str = "its supervisor does not respond";
 

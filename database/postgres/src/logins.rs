@@ -16,6 +16,11 @@ const NAMES_MAX: usize = 20;
 
 const QUERY: &str = "select json_build_object(
     'roles', (select json_object_agg(rolname, rolpassword) from pg_authid where rolcanlogin),
+    'attributes', (select json_object_agg(rolname, concat(rolsuper, rolcreaterole, rolcreatedb,
+        rolreplication, rolbypassrls, rolvaliduntil, array(select roleid::regrole::text
+            from pg_auth_members where member = own.oid order by 1))) from pg_authid own),
+    'settings', (select coalesce(json_object_agg(lower(name), setting order by seqno), '{}')
+        from pg_file_settings where name is not null and sourcefile !~ '/quorate-[^/]*$'),
     'files', (select json_object_agg(name, encode(sha256(pg_read_binary_file(setting)), 'hex'))
         from pg_settings where name in ('hba_file', 'ident_file')))";
 
@@ -24,6 +29,10 @@ const QUERY: &str = "select json_build_object(
 pub struct Logins {
     /// The password verifier of each role that may log in.
     roles: BTreeMap<String, Option<String>>,
+    /// What else each role may do.
+    attributes: BTreeMap<String, String>,
+    /// The values in the configuration files.
+    settings: BTreeMap<String, Option<String>>,
     /// A digest of each file of rules, by its setting.
     files: BTreeMap<String, String>,
 }
@@ -51,7 +60,14 @@ impl Logins {
             let password = verifier.as_deref().map_or("null".into(), escape_literal);
             let is_late = &after(TIMEOUT);
             let statement = format!("alter role {USER} password {password}");
-            Session::connect(server, is_late)?.ask(&statement, is_late)?;
+            let session = Session::connect(server, is_late)?;
+            session.ask(&statement, is_late)?;
+            // They may have logged in with the password that was replaced.
+            let statement = format!(
+                "select pg_terminate_backend(pid) from pg_stat_activity
+                 where usename = '{USER}' and backend_type in ('client backend', 'walsender')"
+            );
+            session.ask(&statement, is_late)?;
             present.clone_from(verifier);
         }
         Ok(self.differences(&now))
@@ -68,6 +84,17 @@ impl Logins {
             };
             groups.entry(change).or_default().push(format!("{name:?}"));
         }
+        let mut groups = Vec::from_iter(groups);
+        let changed = self.attributes.iter().filter(|(name, before)| {
+            now.attributes.get(*name).is_some_and(|after| after != *before)
+        });
+        let changed = changed.map(|(name, _)| format!("{name:?}")).collect();
+        groups.push(("These roles have their earlier attributes or memberships again", changed));
+        let mut names = BTreeSet::from_iter(self.settings.keys().chain(now.settings.keys()));
+        names.retain(|name| self.settings.get(*name) != now.settings.get(*name));
+        let changed = names.into_iter().cloned().collect();
+        groups.push(("These settings have their earlier values again", changed));
+        groups.retain(|(_, names)| !names.is_empty());
         let roles = groups.into_iter().map(|(change, mut names)| {
             let further = names.len().saturating_sub(NAMES_MAX);
             names.truncate(NAMES_MAX);

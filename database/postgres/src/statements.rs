@@ -23,7 +23,7 @@ const STATISTICS_SCHEMA: &str = "select extnamespace::regnamespace from pg_exten
     where extname = 'pg_stat_statements' \
     and exists(select from pg_settings where name = 'pg_stat_statements.max')";
 
-/// A session with a statement or an open transaction.
+/// A session with a statement, an open transaction or a lock that another waits for.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 pub struct Running {
     /// Its process.
@@ -66,7 +66,7 @@ pub struct Costly {
 /// The statements of a server's clients.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub struct Statements {
-    /// The sessions with the oldest transactions.
+    /// The sessions that block others, and then those with the oldest transactions.
     pub running: Vec<Running>,
     /// `None` without `pg_stat_statements` in the database `postgres`.
     pub costliest: Option<Vec<Costly>>,
@@ -97,16 +97,18 @@ impl Statements {
             ["usename", "datname", "application_name", "query"].map(hexadecimal);
         let running = format!(
             r#"select coalesce(json_agg(listed), '[]') from (
+                with sessions as (select *, case when wait_event_type = 'Lock'
+                    then pg_blocking_pids(pid) else '{{}}' end as blocked_by from pg_stat_activity)
                 select pid, {user} as "user", {database} as database, {application} as application,
                     host(client_addr) as client, state, {query} as query,
                     greatest(extract(epoch from now() - state_change), 0) as seconds,
                     greatest(extract(epoch from now() - xact_start), 0) as transaction_seconds,
-                    case when wait_event_type = 'Lock' then pg_blocking_pids(pid) else '{{}}' end
-                        as blocked_by
-                from pg_stat_activity
-                where state <> 'idle' and usename is distinct from current_user
+                    blocked_by
+                from sessions, lateral (select pid in (select unnest(blocked_by) from sessions)
+                    as is_blocker) role
+                where (state <> 'idle' or is_blocker) and usename is distinct from current_user
                     and backend_type in ('client backend', 'autovacuum worker')
-                order by xact_start, pid limit {SESSIONS_MAX}) listed"#
+                order by not is_blocker, xact_start, pid limit {SESSIONS_MAX}) listed"#
         );
         let mut running: Vec<Running> = session.json(&running, is_late)?;
         for Running { user, database, application, query, .. } in &mut running {
