@@ -3,6 +3,7 @@
 use clap::Args;
 use quorate_operations::api::OperationRequest;
 use quorate_operations::apply::{ApplyReport, ApplyRequest};
+use quorate_spec::fault;
 use quorate_supervisor::apply::Source;
 
 use super::args::{Cluster, ClusterArgs};
@@ -24,6 +25,9 @@ pub(crate) struct Apply {
     /// Check the configuration and show the difference, without changing anything
     #[arg(long)]
     dry_run: bool,
+    /// Apply these files even if that undoes a change from another copy of the directory
+    #[arg(long)]
+    force: bool,
     /// How long a switchover waits for open transactions
     #[arg(long, value_name = "SECONDS", default_value_t = 10)]
     #[arg(value_parser = super::values::seconds)]
@@ -37,16 +41,23 @@ impl Apply {
     pub(crate) fn execute(self) -> Outcome {
         let Self { dry_run, drain: drain_seconds, json, .. } = self;
         let (source, cluster) = match self.cluster.select()? {
+            Cluster::Local(dir) if dir.file()?.is_none() => {
+                let hint = "select one with `--dir`, or one of several machines with `--config`";
+                let directory = dir.directory.display();
+                return Err(fault!(NotFound, "there is no cluster in {directory}"; "{hint}").into());
+            }
             Cluster::Local(dir) => (Source::of_local(&dir.directory)?, Cluster::Local(dir)),
             Cluster::Machines(selected) => {
                 let config = Source::original(*selected)?;
                 (Source::of_machines(&config, dry_run)?, Cluster::Machines(config.into()))
             }
         };
-        let request = ApplyRequest { files: source.files.clone(), dry_run, drain_seconds };
-        let report: ApplyReport = operation::run(&cluster, &OperationRequest::Apply(request))?;
-        if !dry_run {
-            source.update_bundles()?;
+        let revision = source.revision.clone().filter(|_| !self.force);
+        let request =
+            ApplyRequest { files: source.files.clone(), revision, dry_run, drain_seconds };
+        let mut report: ApplyReport = operation::run(&cluster, &OperationRequest::Apply(request))?;
+        if !dry_run && let Err(error) = source.record(&report.revision) {
+            report.notes.push(format!("this directory and its bundles are not updated: {error}"));
         }
         // An operation lists its changes as it begins.
         let changes = report.changes.iter().filter(|_| dry_run).map(ToString::to_string);

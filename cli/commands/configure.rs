@@ -52,6 +52,10 @@ impl Configure {
         let headings = ["machine", "host", "zone", ">nodes", ">priority", ">replicas"];
         let (path, server, operator) =
             (config.path.display(), server.display(), operator.display());
+        let next = match self.machines.is_empty() {
+            true => "If the cluster is running, run `quorate apply`. Otherwise:\n",
+            false => "",
+        };
         let growth = self.from.iter().zip(&config.machines).map(|(local, first)| {
             format!(
                 "Start {} last, with `--dir {}`. That takes the local cluster over, with one \
@@ -65,6 +69,7 @@ impl Configure {
         Ok(writeln!(
             io::stdout(),
             "{path} describes volume {}:\n\n{}\n\n\
+             {next}\
              On every machine, install {server} as /etc/quorate (operations/install does), and \
              run `quorate serve`.\n\
              {growth}\

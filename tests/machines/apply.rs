@@ -164,6 +164,18 @@ fn a_change_that_fails_leaves_the_previous_configuration() {
     is_unchanged("postgres.pem");
     operator.run("cd cluster/certificates; mv kept postgres.pem");
 
+    // PostgreSQL's OpenSSL would not load it.
+    operator.run(
+        "cd cluster/certificates; cp postgres.pem kept
+        new='openssl req -x509 -newkey rsa:2048 -nodes -days 90'
+        $new -subj /CN=Weak -keyout weak.pem -out weak.pem 2>/dev/null
+        $new -subj /CN=db -sha1 -CA weak.pem -keyout - >postgres.pem 2>/dev/null",
+    );
+    is_unchanged("too weak");
+    operator.run(
+        "cd cluster/certificates; mv kept postgres.pem; cp postgres.pem ../server/certificates",
+    );
+
     // Only its start shows that the machine lacks this address.
     let last =
         machines.iter().rposition(|own| own.name != machines[site.deployment.primary()].name);
@@ -224,4 +236,60 @@ fn a_killed_supervisor_leaves_one_configuration_on_all_machines() {
         site.wait_for_servers("current_setting('max_connections')", &expected.1.to_string());
     }
     assert_ne!(expected.1, 100, "no change was finished");
+}
+
+#[test]
+#[ignore = "system: needs PostgreSQL, FUSE, root and dnsmasq"]
+fn nothing_old_undoes_a_change() {
+    let mut site = Site::start("machines-apply-old");
+    let away = (site.deployment.primary() + 1) % 3;
+    site.deployment.services[away].take().unwrap().stop();
+    let Deployment { operator, machines, .. } = &site.deployment;
+    let denied = machines[(away + 1) % 3].clone();
+    operator.run("cp -a cluster/operator old");
+    operator.write("cluster/postgres.password", "new secret");
+    site.declare(&format!("[database]\ndeny = ['{}']", machines[(away + 1) % 3].address()));
+    site.apply();
+
+    let stale = site.deployment.json("apply --config old/quorate.toml");
+    assert!(stale["error"].to_string().contains("postgres.password"), "{stale}");
+    assert_eq!(site.deployment.client().query("select 1"), "1");
+
+    // The returning machine has the old rules. Its first clients wait for the primary.
+    let attempts = format!(
+        "until PGPASSWORD='new secret' psql -U postgres -h {} -c 'select 4711' 2>&1 |
+            grep -E '4711|deny'; do :; done",
+        machines[away].host()
+    );
+    std::thread::scope(|scope| {
+        let first = scope.spawn(|| denied.run(&attempts));
+        site.deployment.restart_service(away);
+        let first = first.join().unwrap();
+        assert!(first.contains("`allow` and `deny`"), "{first}");
+    });
+
+    site.deployment.wait_until_healthy();
+    site.deployment.quorate("apply --force --config old/quorate.toml");
+    let stale = site.deployment.json("apply");
+    assert_eq!(stale["code"], "conflict", "{stale}");
+    site.deployment.quorate("pg stop");
+    let stopped = site.deployment.json("apply --force");
+    assert!(stopped["error"].to_string().contains("password cannot be set"), "{stopped}");
+}
+
+#[test]
+#[ignore = "system: needs PostgreSQL, FUSE, root and dnsmasq"]
+fn a_machine_whose_replica_has_moved_is_ready() {
+    let deployment = Deployment::start_with("machines-apply-moved", Family::V4, "replicas = 1\n");
+    deployment.quorate("pg switch --to db1");
+    wait_long_until("the replica is open", || {
+        deployment.client_of(&[0], 5433).try_query("select pg_is_in_recovery()") == Some("t".into())
+    });
+    deployment.quorate("pg switch --to reader1");
+    deployment.wait_until_healthy();
+    let file = deployment.operator.path("cluster/quorate.toml");
+    let tables = "replicas = 1\n[storage]\nscrub_seconds = 9000\n";
+    fs::write(&file, fs::read_to_string(&file).unwrap() + tables).unwrap();
+    let report = deployment.json("apply");
+    assert_eq!(report["restarted"].as_array().map(Vec::len), Some(3), "{report}");
 }

@@ -6,7 +6,7 @@ use std::fs;
 use serde_json::{Value, json};
 
 use crate::support::cluster::{Up, has_standby};
-use crate::support::postgres::{Psql, kill_primary, preload_and_remove, query, status};
+use crate::support::postgres::{Psql, client, kill_primary, preload_and_remove, query, status};
 use crate::support::{directory, fail, require, succeed, text, wait_until};
 
 const RULES: &str = "\u{feff}host all former all reject\r\nhost all all all scram-sha-256\r\n\
@@ -43,15 +43,24 @@ fn settings_and_rules_are_checked_applied_and_rolled_back() {
     assert_eq!(planned["changes"][0], change);
     assert_eq!(query(home, "show work_mem"), "4MB");
     assert_eq!(apply(&up, &[])["changes"], planned["changes"]);
-    wait_until("the reload is done", || query(home, "show work_mem") == "6MB");
+    let on_replica = |sql| Psql::connect_as(home, &["--on", "reader1"]).query(sql).unwrap();
     let rejected = "select count(*) from pg_hba_file_rules where user_name = '{former}'";
+    assert_eq!(on_replica(rejected), "1");
     assert_eq!((query(home, rejected), started()), ("1".into(), first.clone()));
+    assert_eq!(query(home, "show work_mem"), "6MB");
+    let operations = status(home)["overview"]["operations"].to_string();
+    assert!(operations.contains("apply_dry_run"), "{operations}");
     assert_eq!(apply(&up, &[])["changes"], json!([]));
 
     for (settings, cause) in [
         ("work_men = '7MB'", "work_men"),
         ("work_mem = '7MB'\nshared_preload_libraries = ['absent']", "absent"),
         ("work_mem = '7MB'\nsession_preload_libraries = 'absent'", "rolled back"),
+        ("default_table_access_method = 'heep'", "heep"),
+        ("client_encoding = 'MULE_INTERNAL'", "MULE_INTERNAL"),
+        ("synchronous_standby_names = 'ANY 1 (reeder1)'", "commits would wait"),
+        ("shared_preload_libraries = 'auto_explain'\nauto_explain.log_min = 1", "log_min"),
+        ("shared_preload_libraries = 'auto_explain'\nauto_explain.sample_rate = 5", "sample_rate"),
         ("fsync = false", "Quorate decides"),
         ("[compute]\nsize = '1cpu,1GB'", "only when it starts"),
     ] {
@@ -64,7 +73,6 @@ fn settings_and_rules_are_checked_applied_and_rolled_back() {
 
     declare(&up, "max_connections = 150");
     assert!(apply(&up, &[])["downtime_seconds"].is_number());
-    let on_replica = |sql| Psql::connect_as(home, &["--on", "reader1"]).query(sql).unwrap();
     assert_eq!(on_replica("show max_connections"), "150");
     let order = format!("select pg_postmaster_start_time() < '{}'", started());
     assert_eq!(on_replica(&order), "t");
@@ -85,5 +93,28 @@ fn a_configuration_is_repaired_while_no_primary_runs() {
     declare(&up, "shared_preload_libraries = []");
     apply(&up, &[]);
     assert_eq!(query(&up.directory, "show shared_preload_libraries"), "");
+    up.down();
+}
+
+#[test]
+#[ignore = "system: needs PostgreSQL and FUSE"]
+fn an_address_is_denied_while_it_takes_all_connections() {
+    require::postgres();
+    let up = Up::start_as(&directory("pg-apply-full"), &["--postgres=0", "--readers-port=0"]);
+    let home = &up.directory;
+    declare(&up, "max_connections = 12");
+    apply(&up, &[]);
+    let mut sessions = Vec::new();
+    wait_until("the server is full", || {
+        let mut session = Psql::connect(home);
+        sessions.extend(session.query("select 1").map(|_| session));
+        sessions.len() == 12
+    });
+    let file = home.join("database.toml");
+    fs::write(&file, "deny = ['127.0.0.1']\n[postgresql]\nmax_connections = 12").unwrap();
+    apply(&up, &[]);
+    let refusal = client(&up, "psql").args(["-c", "select 1"]).output().unwrap().stderr;
+    assert!(String::from_utf8(refusal).unwrap().contains("`allow` and `deny`"));
+    drop(sessions);
     up.down();
 }

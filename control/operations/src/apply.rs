@@ -26,6 +26,10 @@ pub struct ApplyRequest {
     /// `certificates/`. A file that is left out stays as it is.
     #[serde(default)]
     pub files: Files,
+    /// The `revision` of the result of the last change that the files include, or an empty text.
+    /// They are refused if the cluster has a later one, which they would undo. The default is no
+    /// such check.
+    pub revision: Option<String>,
     /// Only check the files, and list the changes.
     #[serde(default)]
     pub dry_run: bool,
@@ -77,6 +81,8 @@ pub struct ApplyReport {
     pub restarted: Vec<String>,
     /// The time without a primary, if it was switched over.
     pub downtime_seconds: Option<f64>,
+    /// Identifies the last change of the files. It is empty before the first.
+    pub revision: String,
 }
 
 impl fmt::Display for Change {

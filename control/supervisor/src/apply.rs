@@ -13,7 +13,8 @@ use quorate_operations::crash_point;
 use quorate_plane::SOUND;
 use quorate_plane::rollout::{Facts, MachineFacts, Replicas, State, Step, next};
 use quorate_postgres::configuration::pending::Pending;
-use quorate_postgres::internal_role;
+use quorate_postgres::configuration::vetting;
+use quorate_postgres::{ServerView, internal_role};
 use quorate_runtime::clock::{Clock, Timestamp};
 use quorate_spec::{Result, bail, database, fault};
 
@@ -53,6 +54,8 @@ pub(crate) fn run(owner: &Owner, request: &ApplyRequest, task: &Task) -> Result<
     let primary = context.dir.reports().primary();
     let _hold = primary.map(|primary| database::hold(&context.dir, &primary)).transpose()?;
     let mut rollout = plan::make(context, &request.files, task.id())?;
+    let earlier = context.metadata()?.rollout;
+    rollout.succeed(earlier.as_ref(), request.revision.as_deref())?;
     if request.dry_run {
         return Ok(rollout.report);
     }
@@ -60,7 +63,7 @@ pub(crate) fn run(owner: &Owner, request: &ApplyRequest, task: &Task) -> Result<
     if task.cancellation().load(Ordering::Relaxed) {
         bail!(Cancelled, "the operation was cancelled, and nothing has changed");
     }
-    rollout.inherit(context.metadata()?.rollout);
+    rollout.inherit(earlier);
     crash_point("before-rollout");
     owner.update(&|metadata| metadata.rollout = Some(rollout.clone()))?;
     crash_point("rollout");
@@ -122,10 +125,27 @@ fn converge(owner: &Owner, request: &ApplyRequest, task: &Task) -> Result<()> {
         };
         let waited = waiting.1.now().since(Timestamp::default());
         match next(SOUND, &observe(context, &metadata, rollout)) {
-            Step::Done => return check_sessions(context, rollout),
+            Step::Done => {
+                check_sessions(context, rollout)?;
+                if rollout.changes_access() && !await_rules(context, &metadata) {
+                    let note = "a replica has yet to load the rules: see `quorate pg status`";
+                    update(&|rollout| rollout.note(note))?;
+                }
+                return Ok(());
+            }
             Step::Fail(cause) => bail!(Failed, "{cause}"),
             Step::AwaitReplica(name) if waited > REPLICA_WAIT_MAX && waiting.0.ends_with(&name) => {
-                let note = format!("{name} restarts once its earlier sessions have ended");
+                let reports = context.dir.reports();
+                let servers = reports.replica_servers(&name);
+                let note = match servers.iter().find_map(|own| own.report.problem.as_ref()) {
+                    None => format!("{name} restarts once its earlier sessions have ended"),
+                    Some(problem)
+                        if reports.open_replica(&name).is_some() && rollout.failure.is_none() =>
+                    {
+                        bail!(Failed, "the new server of {name} does not start: {problem}")
+                    }
+                    Some(problem) => format!("{name} does not start: {problem}"),
+                };
                 update(&|rollout| rollout.skip_replicas(&note))?;
             }
             step @ (Step::Wait(_) | Step::AwaitReplica(_)) => {
@@ -167,6 +187,18 @@ fn converge(owner: &Owner, request: &ApplyRequest, task: &Task) -> Result<()> {
             }
         }
     }
+}
+
+/// Waits until the replicas have copied the primary's rules, and returns whether they have.
+fn await_rules(context: &Context, metadata: &Metadata) -> bool {
+    context.wait_until(RESPONSE_TIMEOUT, || {
+        let reports = context.dir.reports();
+        let digest = |server: ServerView| vetting::access_digest(&server.address()).ok();
+        let wanted = reports.primary().and_then(|primary| digest(primary.server));
+        let names = metadata.replicas.iter().map(|replica| replica.name.clone());
+        let names = names.chain(reports.reading_standbys());
+        names.filter_map(|name| reports.open_replica(&name)).all(|own| digest(own) == wanted)
+    })
 }
 
 /// Fails if a setting keeps all clients out, as a mistyped `session_preload_libraries` does.

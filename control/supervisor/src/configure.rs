@@ -29,6 +29,9 @@ use crate::growth;
 pub(crate) const SERVER: &str = "server";
 pub(crate) const OPERATOR: &str = "operator";
 
+/// The file that names the last `quorate apply` whose changes a directory has.
+pub(crate) const REVISION_FILE: &str = "revision";
+
 /// The certificates of the machines. A supervisor uses the operator's for status and repair.
 pub(crate) const SERVER_FILES: &[&str] =
     &[AUTHORITY_FILE, "node.pem", "writer.pem", "reader.pem", "operator.pem", CERTIFICATE_FILE];
@@ -248,7 +251,9 @@ fn bundle(directory: &Path, name: &str, certificates: &[&str]) -> std::io::Resul
     let bundle = directory.join(name);
     DirBuilder::new().recursive(true).mode(0o700).create(bundle.join(FOLDER))?;
     let certificates = certificates.iter().map(|name| Path::new(FOLDER).join(name));
-    for file in certificates.chain([FILE, PASSWORD_FILE, TOKEN_FILE].map(PathBuf::from)) {
+    let revision = Some(REVISION_FILE).filter(|name| directory.join(name).exists());
+    let others = [FILE, PASSWORD_FILE, TOKEN_FILE].into_iter().chain(revision);
+    for file in certificates.chain(others.map(PathBuf::from)) {
         state_file::store_private(&bundle.join(&file), &fs::read(directory.join(&file))?)?;
     }
     Ok(bundle)

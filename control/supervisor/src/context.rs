@@ -246,6 +246,8 @@ impl Context {
 
     /// Sends the instances their spec, and brings the generated files up to date.
     pub(crate) fn write_directory(&self) {
+        // The rollout repeats this, and reports a failure.
+        let _ = crate::apply::rollout::follow_address_rules(self);
         let may_read = !compatibility::forbids_replicas(self, &self.own.name);
         self.board.assign(|| {
             let metadata = &self.store.chosen()?.value;

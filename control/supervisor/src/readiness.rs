@@ -119,7 +119,12 @@ impl Readiness {
             let open = own.filter_map(|replica| reports.open_replica(&replica.name));
             // No replica starts before a client has resumed the primary.
             let is_paused = reports.last_server().is_some_and(|server| server.report.is_paused());
-            if open.count() < context.own.replicas && !is_paused {
+            let moved = metadata.replicas.iter().filter(|replica| {
+                replica.operation.is_none()
+                    && replica.home() == context.own.name
+                    && replica.machine != context.own.name
+            });
+            if open.count() + moved.count() < context.own.replicas && !is_paused {
                 bail!(Unavailable, "a read replica is starting");
             }
         }

@@ -72,9 +72,11 @@ impl Operations {
             let problem = format!("{RUNNING_MAX} operations are running. Hint: wait for one");
             return Err(ErrorCode::Conflict.error(problem));
         }
+        let kind = request.get("kind").and_then(Value::as_str).unwrap_or_default();
+        let is_dry_run = request.get("dry_run") == Some(&Value::Bool(true));
         let operation = Operation {
             id: id.into(),
-            kind: request.get("kind").and_then(Value::as_str).unwrap_or_default().into(),
+            kind: if is_dry_run { format!("{kind}_dry_run") } else { kind.into() },
             machine: self.machine.clone(),
             state: State::Running,
             steps: Vec::new(),

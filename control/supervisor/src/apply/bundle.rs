@@ -24,7 +24,7 @@ use super::{keys, restart};
 use crate::config::{ClusterConfig, FILE, on_machine};
 use crate::configure::SERVER_FILES;
 use crate::context::Context;
-use crate::directory::{active_settings, usable_settings};
+use crate::directory::active_settings;
 use crate::preflight::{self, CheckVerdict};
 
 /// What a machine has found out about new files.
@@ -33,6 +33,8 @@ pub(crate) struct Verdict {
     pub(super) changes: Vec<Change>,
     /// Whether it keeps a certificate of the user's own in place of Quorate's.
     pub(super) keeps_certificate: bool,
+    /// The change to a newly installed Quorate.
+    pub(super) program: Option<Change>,
     /// The version of PostgreSQL that a new server would have.
     pub(super) release: Option<String>,
 }
@@ -133,12 +135,14 @@ pub(crate) fn inspect(context: &Context, files: &Files) -> Result<Verdict> {
             });
         }
     }
+    let mut program = None;
     if !context.is_alone() {
         check(context, files, &missing)?;
-        changes.extend(restart::new_program(files)?);
+        program = restart::new_program(files)?;
     }
     Ok(Verdict {
         changes,
+        program,
         keeps_certificate: files.iter().any(|(name, text)| keeps_certificate(context, name, text)),
         release: programs(context).ok().and_then(|programs| programs.release()),
     })
@@ -222,7 +226,7 @@ pub(super) fn replace(path: &Path, text: &str) -> Result<()> {
     Ok(state_file::sync_parent(path)?)
 }
 
-/// Installs the `files`, and applies what needs no restart. A rollback replaces a certificate of
+/// Installs the `files`. A rollback replaces a certificate of
 /// the user's own too, if it came with the files that are `undone`.
 pub(super) fn install(context: &Context, files: &Files, undone: Option<&Files>) -> Result<()> {
     let known = names(context.is_alone());
@@ -239,11 +243,15 @@ pub(super) fn install(context: &Context, files: &Files, undone: Option<&Files>) 
         }
     }
     if !context.is_alone() {
-        let DatabaseSettings { allow, deny, .. } = candidate(context, files)?.database;
-        let database = DatabaseSettings { allow, deny, ..context.config.database.clone() };
-        let running = ClusterConfig { database, ..context.config.clone() };
-        usable_settings(&running).save(&context.dir.directory)?;
-        context.condition.lock().settings = running.digest();
+        let digest = with_rules_of(context, files)?.digest();
+        context.condition.lock().settings = digest;
     }
     Ok(())
+}
+
+/// Returns the running configuration, with the address rules in `files`.
+pub(super) fn with_rules_of(context: &Context, files: &Files) -> Result<ClusterConfig> {
+    let DatabaseSettings { allow, deny, .. } = candidate(context, files)?.database;
+    let database = DatabaseSettings { allow, deny, ..context.config.database.clone() };
+    Ok(ClusterConfig { database, ..context.config.clone() })
 }

@@ -6,7 +6,10 @@ use quorate_instance::resets;
 use quorate_operations::apply::{Action, ApplyReport, Change, Files, MAPS_FILE, RULES_FILE};
 use quorate_postgres::configuration::edit::{Declared, Difference, Proposal};
 use quorate_postgres::configuration::pending::{Pending, needs_restart};
+use quorate_postgres::configuration::vetting;
+use quorate_proxy::certificate::{CERTIFICATE_FILE, has_names, is_users_own};
 use quorate_runtime::redaction::redact;
+use quorate_runtime::tls::FOLDER;
 use quorate_spec::database::PASSWORD_FILE;
 use quorate_spec::regions::RegionRole;
 use quorate_spec::{Result, bail};
@@ -14,7 +17,7 @@ use quorate_spec::{Result, bail};
 use super::RESPONSE_TIMEOUT;
 use super::bundle::{self, Verdict};
 use super::rollout::Rollout;
-use crate::config::on_machine;
+use crate::config::{ClusterConfig, on_machine};
 use crate::context::Context;
 use crate::halt::Halt;
 use crate::inspection::Inspection;
@@ -35,6 +38,8 @@ pub(super) fn make(context: &Context, files: &Files, operation: String) -> Resul
     let config = bundle::candidate(context, &bundle)?;
     let mut rollout = Rollout { operation, ..Rollout::default() };
     let verdicts = inspect_machines(context, &bundle, &mut rollout.report)?;
+    rollout.changes_files = verdicts.values().any(|verdict| !verdict.changes.is_empty());
+    note_certificate(&config, &bundle, &mut rollout.report);
     rollout.machines = (context.config.machines.iter().map(|own| own.name.clone()))
         .filter(|name| config.machine(name).is_ok())
         .collect();
@@ -68,6 +73,25 @@ pub(super) fn make(context: &Context, files: &Files, operation: String) -> Resul
     abridge(&mut rollout.report);
     rollout.begin();
     Ok(rollout)
+}
+
+/// Adds what clients need for a new certificate of the user's own.
+fn note_certificate(config: &ClusterConfig, bundle: &Files, report: &mut ApplyReport) {
+    let name = format!("{FOLDER}/{CERTIFICATE_FILE}");
+    let is_new = report.changes.iter().any(|change| change.name == name);
+    let Some(pem) = bundle.get(&name).filter(|pem| is_new && is_users_own(pem)) else { return };
+    report.notes.push(format!(
+        "clients must trust the authority of {CERTIFICATE_FILE}. For `quorate pg psql` and `pg \
+         url`, set PGSSLROOTCERT to its file"
+    ));
+    let mut hosts = Vec::from_iter(config.machines.iter().map(|own| own.host.to_string()));
+    hosts.retain(|host| !has_names(pem, std::slice::from_ref(host)));
+    report.notes.extend((!hosts.is_empty()).then(|| {
+        format!(
+            "{CERTIFICATE_FILE} lacks the names {}, so clients cannot verify those machines",
+            hosts.join(", ")
+        )
+    }));
 }
 
 fn needs(report: &ApplyReport, action: Action) -> bool {
@@ -104,7 +128,7 @@ fn inspect_machines<'a>(
         let verdict =
             Inspection::Bundle(bundle.clone()).ask_machine(context, name, RESPONSE_TIMEOUT);
         let verdict: Verdict = verdict.map_err(|error| error.context(bundle::cannot_use(name)))?;
-        for change in &verdict.changes {
+        for change in verdict.changes.iter().chain(&verdict.program) {
             if !report.changes.contains(change) {
                 report.changes.push(change.clone());
             }
@@ -133,8 +157,24 @@ fn plan_postgres(
     let proposal = Proposal::new(&bundle::programs(context)?, &mount, declared, &resets)?;
     let report = &mut rollout.report;
     let primary = reports.primary().map(|primary| primary.server.address());
+    let pending = match primary.as_ref().map(Pending::of).transpose() {
+        Err(error) if error.is_server_full() => {
+            if !proposal.edit.is_empty() || rollout.sets_password || rollout.restarts_machines {
+                bail!(Unavailable, "the primary has no free connection. Nothing was changed";
+                    "close some, or first apply only a `deny` for their address");
+            }
+            report.notes.push("PostgreSQL was not checked: it has no free connection".into());
+            return Ok(());
+        }
+        pending => pending?,
+    };
     let change = |Difference { name, from, to }, action| Change { name, from, to, action };
     for difference in proposal.settings {
+        if let Some((primary, value)) = primary.as_ref().zip(difference.to.as_ref())
+            && let Some(cause) = vetting::objection(primary, &difference.name, value)?
+        {
+            bail!(Invalid, "cannot set `{}`, so nothing was changed: {cause}", difference.name);
+        }
         let restarts =
             primary.as_ref().map(|own| needs_restart(own, &difference.name)).transpose()?;
         let action = if restarts == Some(true) { Action::RestartPostgres } else { Action::Reload };
@@ -153,7 +193,6 @@ fn plan_postgres(
     };
     let hosts = Vec::from_iter(verdicts.iter().filter(|(name, _)| has_server(name)));
     let installed = BTreeSet::from_iter(hosts.iter().map(|(_, verdict)| verdict.release.clone()));
-    let pending = primary.as_ref().map(Pending::of).transpose()?;
     for name in pending.iter().flat_map(|pending| &pending.names) {
         if report.changes.iter().all(|change| change.name != *name) {
             let (name, action) = (name.clone(), Action::RestartPostgres);
@@ -189,6 +228,7 @@ fn plan_postgres(
     }
 
     rollout.has_postgres = true;
+    rollout.changes_files |= !proposal.edit.is_empty();
     rollout.restarts_postgres = needs(report, Action::RestartPostgres);
     if !proposal.edit.is_empty() || rollout.restarts_postgres || rollout.restarts_machines {
         for (name, _) in hosts {
@@ -196,8 +236,10 @@ fn plan_postgres(
             if let Some::<String>(cause) = trial.ask_machine(context, name, RESPONSE_TIMEOUT)? {
                 bail!(
                     Refused,
-                    "PostgreSQL would not start{}, so nothing was changed: {cause}",
-                    on_machine(name)
+                    "PostgreSQL rejects the configuration{}, so nothing was changed: {cause}",
+                    on_machine(name);
+                    "the table `[postgresql]` is at the end of postgresql.conf, and Quorate's four \
+                     lines precede your rules"
                 );
             }
         }

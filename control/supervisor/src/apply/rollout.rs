@@ -4,16 +4,18 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use quorate_api::operation::State;
-use quorate_operations::apply::{ApplyReport, Files};
+use quorate_operations::apply::{ApplyReport, Files, MAPS_FILE, RULES_FILE};
 use quorate_plane::rollout::Replicas;
 use quorate_postgres::configuration::edit::Edit;
 use quorate_postgres::internal_role;
-use quorate_spec::{Result, database};
+use quorate_spec::database_settings::DatabaseSettings;
+use quorate_spec::{Result, bail, database};
 use serde::{Deserialize, Serialize};
 
 use super::{bundle, restart};
 use crate::config::FILE;
 use crate::context::Context;
+use crate::directory::usable_settings;
 use crate::metadata::Metadata;
 
 /// One side of a change.
@@ -23,6 +25,8 @@ pub(super) struct Version {
     pub(super) files: Files,
     /// Those of PostgreSQL.
     pub(super) edit: Edit,
+    /// The operation that has brought them.
+    pub(super) revision: String,
 }
 
 /// A change of the configuration that has been decided.
@@ -39,6 +43,9 @@ pub(crate) struct Rollout {
     /// Whether a pending setting is a reason to restart that.
     pub(super) restarts_postgres: bool,
     pub(super) sets_password: bool,
+    /// Whether the operator's files differ from the cluster's.
+    #[serde(skip)]
+    pub(super) changes_files: bool,
     pub(super) restarts_machines: bool,
     /// The version of PostgreSQL that all servers are to run.
     pub(super) release: Option<String>,
@@ -70,6 +77,24 @@ impl Rollout {
     pub(super) fn begin(&mut self) {
         self.unwritten.clone_from(&self.machines);
         self.is_loaded = self.target.edit.is_empty() && !self.sets_password;
+    }
+
+    /// Gives it the next revision after that of the `earlier` rollout. Fails if its files are from
+    /// another one, their `base`.
+    pub(super) fn succeed(&mut self, earlier: Option<&Self>, base: Option<&str>) -> Result<()> {
+        let current = earlier.map_or("", |earlier| &earlier.target.revision);
+        // Without a primary, its files have not been compared.
+        let may_differ = self.changes_files || !self.has_postgres;
+        if may_differ && !current.is_empty() && base.is_some_and(|base| base != current) {
+            let changes = self.report.changes.iter().map(|change| format!("\n  {change}"));
+            bail!(Conflict, "the cluster was changed from another directory since these files were \
+                copied or applied. Nothing was changed, because they may undo that:{}\n",
+                String::from_iter(changes); "apply from that directory or a new copy of it, or else with `--force`");
+        }
+        self.previous.revision = current.into();
+        self.target.revision = if self.changes_files { &self.operation } else { current }.into();
+        self.report.revision.clone_from(&self.target.revision);
+        Ok(())
     }
 
     /// Takes over the files that a machine has missed in an `earlier` rollout.
@@ -116,7 +141,12 @@ impl Rollout {
     }
 
     pub(super) fn skip_replicas(&mut self, note: &str) {
-        if std::mem::replace(&mut self.replicas, Replicas::Skipped) != Replicas::Skipped {
+        self.replicas = Replicas::Skipped;
+        self.note(note);
+    }
+
+    pub(super) fn note(&mut self, note: &str) {
+        if self.report.notes.iter().all(|own| own != note) {
             self.report.notes.push(note.into());
         }
     }
@@ -149,6 +179,10 @@ impl Rollout {
             && pending.iter().any(|name| self.failure.is_none() || is_changed(name))
     }
 
+    pub(super) fn changes_access(&self) -> bool {
+        self.report.changes.iter().any(|own| [RULES_FILE, MAPS_FILE].contains(&&*own.name))
+    }
+
     pub(super) fn checks_sessions(&self) -> bool {
         self.failure.is_none() && !self.target.edit.is_empty()
     }
@@ -161,6 +195,24 @@ impl Rollout {
             && !self.is_finished
             && operations.any(|own| own.id == self.operation && own.state == State::Running)
     }
+}
+
+/// Gives the endpoints the address rules of the rollout on record. That needs no other machine, so
+/// a machine that returns has them before it can route a client.
+pub(crate) fn follow_address_rules(context: &Context) -> Result<()> {
+    let is_due = |rollout: &Rollout| rollout.unwritten.contains(&context.own.name);
+    let due = || context.store.chosen()?.value.rollout.clone().filter(is_due);
+    if context.is_alone() || due().is_none() {
+        return Ok(());
+    }
+    // Another thread must not store the rules of an earlier record afterwards.
+    let directory = context.directory.lock();
+    let Some(rollout) = due().filter(|_| !directory.is_closed) else { return Ok(()) };
+    let settings = usable_settings(&bundle::with_rules_of(context, &rollout.target.files)?);
+    if DatabaseSettings::load(&context.dir.directory).ok().as_ref() != Some(&settings) {
+        settings.save(&context.dir.directory)?;
+    }
+    Ok(())
 }
 
 /// Does what the rollout on record asks of this machine.
@@ -181,7 +233,8 @@ pub(crate) fn follow(context: &Context) -> Result<()> {
     };
     if rollout.unwritten.contains(own) {
         let undone = rollout.failure.as_ref().map(|_| &rollout.previous.files);
-        let installed = bundle::install(context, &rollout.target.files, undone);
+        let installed = follow_address_rules(context)
+            .and_then(|()| bundle::install(context, &rollout.target.files, undone));
         let installed = installed.map_err(|error| error.context(bundle::cannot_use(own)));
         if installed.is_err() && rollout.refusal.is_some() {
             return installed;

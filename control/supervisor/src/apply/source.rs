@@ -7,19 +7,23 @@ use quorate_operations::apply::{Files, MAPS_FILE, RULES_FILE};
 use quorate_operations::certificates;
 use quorate_proxy::certificate::{CERTIFICATE_FILE, has_names};
 use quorate_runtime::tls::{FOLDER, VALID_FOR};
-use quorate_runtime::user_file;
+use quorate_runtime::{state_file, user_file};
 use quorate_spec::database::PASSWORD_FILE;
 use quorate_spec::{Result, bail, fault};
 
 use super::bundle;
 use crate::config::{ClusterConfig, FILE};
-use crate::configure::{self, OPERATOR, SERVER};
+use crate::configure::{self, OPERATOR, REVISION_FILE, SERVER};
 
 /// The directory that an operator has edited.
 #[derive(Debug)]
 pub struct Source {
     /// Its files.
     pub files: Files,
+    /// The revision of the cluster's files that they are edited from. A local cluster has only one
+    /// directory, and none.
+    pub revision: Option<String>,
+    directory: PathBuf,
     /// The directory of `quorate configure`, if it is that.
     home: Option<PathBuf>,
 }
@@ -41,7 +45,8 @@ fn read(names: Vec<String>, path: impl Fn(&str) -> PathBuf) -> Result<Files> {
 impl Source {
     /// Reads the directory of a local cluster.
     pub fn of_local(directory: &Path) -> Result<Self> {
-        Ok(Self { files: read(bundle::names(true), |name| directory.join(name))?, home: None })
+        let files = read(bundle::names(true), |name| directory.join(name))?;
+        Ok(Self { files, revision: None, directory: directory.into(), home: None })
     }
 
     /// Returns the configuration that an operator edits: that from which `quorate configure` has
@@ -76,7 +81,8 @@ impl Source {
     /// of the endpoints again, if that is Quorate's and lacks one of their names.
     pub fn of_machines(config: &ClusterConfig, is_dry_run: bool) -> Result<Self> {
         let directory = config.path.with_file_name(".");
-        let home = Some(directory).filter(|own| own.join(FOLDER).join("ca.key").exists());
+        let revision = user_file::read(&directory.join(REVISION_FILE)).unwrap_or_default();
+        let home = Some(directory.clone()).filter(|own| own.join(FOLDER).join("ca.key").exists());
         if let Some(home) = home.as_ref().filter(|_| !is_dry_run) {
             configure::keep_own_certificate(home)?;
             let names = configure::endpoint_names(config);
@@ -95,11 +101,14 @@ impl Source {
             // The operator's bundle has only some, and those may be older than the machines'.
             files.retain(|name, _| !name.starts_with(FOLDER) || name.ends_with(CERTIFICATE_FILE));
         }
-        Ok(Self { files, home })
+        Ok(Self { files, revision: Some(revision.trim().into()), directory, home })
     }
 
-    /// Gives the bundles what the cluster has now.
-    pub fn update_bundles(&self) -> Result<()> {
+    /// Records that the cluster has the files, as `revision`, and gives them to the bundles.
+    pub fn record(&self, revision: &str) -> Result<()> {
+        if self.revision.as_ref().is_some_and(|own| own != revision) {
+            state_file::store_private(&self.directory.join(REVISION_FILE), revision)?;
+        }
         self.home.as_deref().map(configure::write_bundles).transpose()?;
         Ok(())
     }

@@ -68,7 +68,7 @@ pub(super) fn begin(dir: &ClusterDir, request: &OperationRequest, task: &Task) -
         OperationRequest::StartImport(_) => OperationRequest::StartImport(StartRequest::default()),
         // So do these files. The rollout has them once they are checked.
         OperationRequest::Apply(request) => {
-            OperationRequest::Apply(ApplyRequest { files: Files::new(), ..*request })
+            OperationRequest::Apply(ApplyRequest { files: Files::new(), ..request.clone() })
         }
         other => other.clone(),
     };
