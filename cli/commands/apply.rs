@@ -52,11 +52,11 @@ impl Apply {
                 (Source::of_machines(&config, dry_run)?, Cluster::Machines(config.into()))
             }
         };
-        let revision = source.revision.clone().filter(|_| !self.force);
+        let revisions = source.revisions.clone().filter(|_| !self.force);
         let request =
-            ApplyRequest { files: source.files.clone(), revision, dry_run, drain_seconds };
+            ApplyRequest { files: source.files.clone(), revisions, dry_run, drain_seconds };
         let mut report: ApplyReport = operation::run(&cluster, &OperationRequest::Apply(request))?;
-        if !dry_run && let Err(error) = source.record(&report.revision) {
+        if !dry_run && let Err(error) = source.record(report.revision.as_deref()) {
             report.notes.push(format!("this directory and its bundles are not updated: {error}"));
         }
         // An operation lists its changes as it begins.

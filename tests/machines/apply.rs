@@ -176,6 +176,13 @@ fn a_change_that_fails_leaves_the_previous_configuration() {
         "cd cluster/certificates; mv kept postgres.pem; cp postgres.pem ../server/certificates",
     );
 
+    // A rollback brings no revoked password back.
+    site.deployment.client().query("alter role postgres password 'revoked'");
+    operator
+        .run("echo revoked | tee cluster/operator/postgres.password >cluster/postgres.password");
+    site.declare("[postgresql]\nsession_preload_libraries = 'absent'");
+    is_unchanged("rolled back");
+
     // Only its start shows that the machine lacks this address.
     let last =
         machines.iter().rposition(|own| own.name != machines[site.deployment.primary()].name);
@@ -251,6 +258,12 @@ fn nothing_old_undoes_a_change() {
     site.declare(&format!("[database]\ndeny = ['{}']", machines[(away + 1) % 3].address()));
     site.apply();
 
+    let partial = "cp -a old partial; cp cluster/operator/*.* partial";
+    operator.run(partial);
+    assert_eq!(
+        site.deployment.json("apply --config partial/quorate.toml")["revision"],
+        json!(null)
+    );
     let stale = site.deployment.json("apply --config old/quorate.toml");
     assert!(stale["error"].to_string().contains("postgres.password"), "{stale}");
     assert_eq!(site.deployment.client().query("select 1"), "1");

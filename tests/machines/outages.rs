@@ -224,8 +224,10 @@ fn the_primary_avoids_and_leaves_a_machine_that_lacks_a_library() {
     let warning = format!("`{name}` cannot run the primary");
     wait_long_until("the status warns", || deployment.quorate("status || true").contains(&warning));
 
-    deployment.machines[primary].run("rm auto_explain.so; pkill -KILL -o -x postgres");
-    assert_eq!(deployment.primary(), able);
+    // Until a primary has loaded the library, its kept configuration lets it stay.
+    deployment.quorate(&format!("pg switch --to {}", deployment.machines[able].name));
+    deployment.machines[able].run("rm auto_explain.so; pkill -KILL -o -x postgres");
+    assert_eq!(deployment.primary(), primary);
 }
 
 #[test]

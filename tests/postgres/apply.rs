@@ -56,6 +56,7 @@ fn settings_and_rules_are_checked_applied_and_rolled_back() {
         ("work_men = '7MB'", "work_men"),
         ("work_mem = '7MB'\nshared_preload_libraries = ['absent']", "absent"),
         ("work_mem = '7MB'\nsession_preload_libraries = 'absent'", "rolled back"),
+        ("local_preload_libraries = '$libdir/auto_explain'", "rolled back"),
         ("default_table_access_method = 'heep'", "heep"),
         ("client_encoding = 'MULE_INTERNAL'", "MULE_INTERNAL"),
         ("synchronous_standby_names = 'ANY 1 (reeder1)'", "commits would wait"),
@@ -70,6 +71,14 @@ fn settings_and_rules_are_checked_applied_and_rolled_back() {
         wait_until("nothing has changed", || status(home)["answers"] == true);
         assert_eq!((query(home, "show work_mem"), started()), ("6MB".into(), first.clone()));
     }
+
+    // A reload would reject the previous file, and keep the new rules.
+    query(home, "copy (select 'hots all') to program 'cat >>pg_hba.conf'");
+    fs::write(home.join("pg_hba.conf"), RULES.replace("former", "other")).unwrap();
+    declare(&up, "session_preload_libraries = 'absent'");
+    assert!(refusal().contains("rolled back"));
+    let errors = "select count(error) from pg_hba_file_rules";
+    assert_eq!([rejected, errors].map(|sql| query(home, sql)), ["1", "0"]);
 
     declare(&up, "max_connections = 150");
     assert!(apply(&up, &[])["downtime_seconds"].is_number());
@@ -102,6 +111,7 @@ fn an_address_is_denied_while_it_takes_all_connections() {
     require::postgres();
     let up = Up::start_as(&directory("pg-apply-full"), &["--postgres=0", "--readers-port=0"]);
     let home = &up.directory;
+    query(home, "select 1");
     declare(&up, "max_connections = 12");
     apply(&up, &[]);
     let mut sessions = Vec::new();

@@ -128,6 +128,7 @@ fn new_servers_get_the_rules_that_the_primary_has_loaded() {
     let [writes, reads] = [up.file().postgres, up.file().read_only].map(|at| at.unwrap().port());
     let rules = path(&up, RULES);
     let loose = fs::read_to_string(&rules).unwrap();
+    let settings = edit(&up, SETTINGS, "log_statement = ddl");
     fs::write(
         &rules,
         format!("{loose}\n").replacen(
@@ -139,6 +140,7 @@ fn new_servers_get_the_rules_that_the_primary_has_loaded() {
     .unwrap();
     query(home, "select pg_reload_conf()");
     wait_until("the rules are loaded", || !admits(&up, writes, "former"));
+    fs::write(path(&up, SETTINGS), settings + "\nlog_statement = dll").unwrap();
     // Neither of these versions is in effect.
     fs::write(&rules, &loose).unwrap();
     query(home, "table pg_hba_file_rules");
@@ -146,8 +148,8 @@ fn new_servers_get_the_rules_that_the_primary_has_loaded() {
     query(home, "select pg_reload_conf()");
 
     succeed(&["pg", "reader", "add", "--dir", text(home)]);
-    let on_replica = ["pg", "psql", "--on", "reader1", "--dir", text(home), "-c", "select 1"];
-    succeed(&on_replica);
+    let on_replica = ["pg", "psql", "--on", "reader1", "--dir", text(home), "-Atc"];
+    assert_eq!(succeed(&[&on_replica[..], &["show log_statement"]].concat()).stdout, b"ddl\n");
     assert_eq!(["former", "current"].map(|role| admits(&up, reads, role)), [false, true]);
     fail_over(&up);
     assert_eq!(["former", "current"].map(|role| admits(&up, writes, role)), [false, true]);
@@ -167,12 +169,13 @@ fn a_setting_that_only_the_database_rules_out_is_undone() {
     query(home, "alter system set work_mem = '7MB'");
     query(home, "select pg_reload_conf()");
     query(home, "alter system reset wal_level");
-    wait_until("a restart is pending", || report(&up)["pending_restart"] == json!(["wal_level"]));
+    query(home, "alter system set max_connections = 222");
     // PostgreSQL 17 and later quote both words.
     let printed = fail(&["pg", "switch", "--dir", text(home)]).replace('"', "");
     assert!(printed.contains("wal_level < logical"), "{printed}");
     assert_eq!(query(home, "show wal_level"), "logical");
     assert_eq!(query(home, "show work_mem"), "7MB", "this was in effect");
+    assert_eq!(query(home, "show max_connections"), "222", "this is no cause");
     query(home, "alter system set work_mem = '5MB'");
     wait_until("the next change ends the warning", || report(&up)["fallback"].is_null());
     up.down();
@@ -188,16 +191,21 @@ fn a_fallback_keeps_the_settings_that_were_reloaded_beside_a_mistake() {
         query(home, "select pg_reload_conf()");
         wait_until("it is checked", || report(&up)["pending_restart"] == pending);
     };
-    edit(&up, SETTINGS, "temp_buffers = 9MB");
-    reload(&["shared_preload_libraries = absent"], json!(["shared_preload_libraries"]));
+    edit(&up, SETTINGS, "statement_timeout = 9min");
+    reload(
+        &["ssl_ca_file = absent", "shared_preload_libraries = absent"],
+        json!(["shared_preload_libraries"]),
+    );
     let file = path(&up, SETTINGS);
-    fs::write(&file, fs::read_to_string(&file).unwrap().replace("= 9MB", "= 9MG")).unwrap();
+    fs::write(&file, fs::read_to_string(&file).unwrap().replace("= 9min", "= 9mins")).unwrap();
     let pending = json!(["max_files_per_process", "shared_preload_libraries"]);
     reload(&["work_mem = '7MB'", "max_files_per_process = 900"], pending);
-    let values = "select current_setting('work_mem'), current_setting('temp_buffers')";
-    assert_eq!(query(home, values), "7MB|9MB");
+    let values = "select current_setting('work_mem'), current_setting('statement_timeout')";
+    assert_eq!(query(home, values), "7MB|9min");
     fail_over(&up);
-    assert!(report(&up)["fallback"].is_object());
-    assert_eq!(query(home, values), "7MB|9MB");
+    let undone = ["shared_preload_libraries", "ssl_ca_file", "statement_timeout"];
+    assert_eq!(report(&up)["fallback"]["settings"], json!(undone));
+    assert_eq!(query(home, "show max_files_per_process"), "900");
+    assert_eq!(query(home, values), "7MB|9min");
     up.down();
 }

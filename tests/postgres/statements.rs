@@ -96,9 +96,9 @@ fn the_status_tells_what_has_failed_over_and_what_is_about_to_break() {
     query(home, "create role admin login superuser");
     let point = restore_point(home, "select pg_logical_emit_message(true, '', '')");
     query(home, "alter role app password 'second'; drop role former");
-    query(home, "alter role admin nosuperuser");
+    query(home, "alter role admin connection limit 0");
     query(home, "alter system set work_mem = '7MB'");
-    query(home, "copy (select '#') to program 'cat >>pg_hba.conf'");
+    query(home, "copy (select 'host all gone all reject') to program 'cat >>pg_hba.conf'");
     fs::write(home.join("postgres.password"), "rotated").unwrap();
     pg(&up, &["password"]);
     pg(&up, &["switch"]);

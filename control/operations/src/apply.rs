@@ -5,6 +5,7 @@ use std::fmt;
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+use sha2::{Digest, Sha256};
 
 use crate::api::default_drain;
 
@@ -17,6 +18,12 @@ pub const MAPS_FILE: &str = "pg_ident.conf";
 /// Texts by their paths in a bundle.
 pub type Files = BTreeMap<String, String>;
 
+/// Returns the revision that a cluster has after a change to these `files`.
+#[must_use]
+pub fn revision(files: &Files) -> String {
+    hex::encode(Sha256::digest(serde_json::to_vec(files).unwrap_or_default()))
+}
+
 /// A new configuration.
 #[derive(Clone, Default, Deserialize, JsonSchema, Serialize)]
 #[serde(deny_unknown_fields)]
@@ -26,10 +33,9 @@ pub struct ApplyRequest {
     /// `certificates/`. A file that is left out stays as it is.
     #[serde(default)]
     pub files: Files,
-    /// The `revision` of the result of the last change that the files include, or an empty text.
-    /// They are refused if the cluster has a later one, which they would undo. The default is no
-    /// such check.
-    pub revision: Option<String>,
+    /// The `revision` of each earlier result that the files include. If the cluster has another,
+    /// they may undo that change, and are refused. The default is no such check.
+    pub revisions: Option<Vec<String>>,
     /// Only check the files, and list the changes.
     #[serde(default)]
     pub dry_run: bool,
@@ -81,8 +87,8 @@ pub struct ApplyReport {
     pub restarted: Vec<String>,
     /// The time without a primary, if it was switched over.
     pub downtime_seconds: Option<f64>,
-    /// Identifies the last change of the files. It is empty before the first.
-    pub revision: String,
+    /// Identifies the last change of the files, unless those of the request lack it.
+    pub revision: Option<String>,
 }
 
 impl fmt::Display for Change {

@@ -55,7 +55,7 @@ pub(crate) fn run(owner: &Owner, request: &ApplyRequest, task: &Task) -> Result<
     let _hold = primary.map(|primary| database::hold(&context.dir, &primary)).transpose()?;
     let mut rollout = plan::make(context, &request.files, task.id())?;
     let earlier = context.metadata()?.rollout;
-    rollout.succeed(earlier.as_ref(), request.revision.as_deref())?;
+    rollout.succeed(earlier.as_ref(), request)?;
     if request.dry_run {
         return Ok(rollout.report);
     }
@@ -127,6 +127,10 @@ fn converge(owner: &Owner, request: &ApplyRequest, task: &Task) -> Result<()> {
         match next(SOUND, &observe(context, &metadata, rollout)) {
             Step::Done => {
                 check_sessions(context, rollout)?;
+                // This comes last, because no rollback may bring a revoked password back.
+                if rollout.sets_password && rollout.failure.is_none() {
+                    database::apply_password(&context.dir)?;
+                }
                 if rollout.changes_access() && !await_rules(context, &metadata) {
                     let note = "a replica has yet to load the rules: see `quorate pg status`";
                     update(&|rollout| rollout.note(note))?;
@@ -193,7 +197,7 @@ fn converge(owner: &Owner, request: &ApplyRequest, task: &Task) -> Result<()> {
 fn await_rules(context: &Context, metadata: &Metadata) -> bool {
     context.wait_until(RESPONSE_TIMEOUT, || {
         let reports = context.dir.reports();
-        let digest = |server: ServerView| vetting::access_digest(&server.address()).ok();
+        let digest = |server: ServerView| vetting::access_digests(&server.address()).ok();
         let wanted = reports.primary().and_then(|primary| digest(primary.server));
         let names = metadata.replicas.iter().map(|replica| replica.name.clone());
         let names = names.chain(reports.reading_standbys());
@@ -205,8 +209,8 @@ fn await_rules(context: &Context, metadata: &Metadata) -> bool {
 fn check_sessions(context: &Context, rollout: &Rollout) -> Result<()> {
     let primary = context.dir.reports().primary().filter(|_| rollout.checks_sessions());
     let probed = primary.map(|own| internal_role::probe(&own.server.address(), "", &|| false));
-    // The classes of a missing file, and of a library that does not load.
-    let is_lasting = |code: &str| ["58", "XX"].iter().any(|class| code.starts_with(class));
+    // The classes of a lost connection, a refused login, a lack of resources and a shutdown.
+    let is_lasting = |code: &str| !["08", "28", "53", "57"].iter().any(|own| code.starts_with(own));
     match probed {
         Some(Err(error)) if error.sqlstate().is_some_and(is_lasting) => {
             bail!(Failed, "no client could connect: {error}")

@@ -6,6 +6,7 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
 
+use quorate_operations::apply::{MAPS_FILE, RULES_FILE};
 use quorate_operations::certificates;
 use quorate_proxy::certificate::{CERTIFICATE_FILE, is_users_own};
 use quorate_runtime::env::real::random;
@@ -156,6 +157,12 @@ pub(crate) fn is_edited_later(copy: &Path, original: &Path) -> bool {
     modified(copy) > modified(original) && fs::read(copy).ok() != fs::read(original).ok()
 }
 
+/// Returns whether both bundles have the file at `copy`, as after [`write_bundles`].
+pub(crate) fn is_bundled(copy: &Path) -> bool {
+    let read = |name| fs::read(copy.parent()?.with_file_name(name).join(copy.file_name()?)).ok();
+    read(SERVER) == read(OPERATOR)
+}
+
 /// Returns the bundles for the machines and for operators, after it has brought them up to date.
 pub(crate) fn write_bundles(directory: &Path) -> std::io::Result<[PathBuf; 2]> {
     Ok([bundle(directory, SERVER, SERVER_FILES)?, bundle(directory, OPERATOR, OPERATOR_FILES)?])
@@ -251,8 +258,11 @@ fn bundle(directory: &Path, name: &str, certificates: &[&str]) -> std::io::Resul
     let bundle = directory.join(name);
     DirBuilder::new().recursive(true).mode(0o700).create(bundle.join(FOLDER))?;
     let certificates = certificates.iter().map(|name| Path::new(FOLDER).join(name));
-    let revision = Some(REVISION_FILE).filter(|name| directory.join(name).exists());
-    let others = [FILE, PASSWORD_FILE, TOKEN_FILE].into_iter().chain(revision);
+    let (present, absent): (Vec<_>, Vec<_>) = [RULES_FILE, MAPS_FILE, REVISION_FILE]
+        .into_iter()
+        .partition(|name| directory.join(name).exists());
+    absent.into_iter().for_each(|name| _ = fs::remove_file(bundle.join(name)));
+    let others = [FILE, PASSWORD_FILE, TOKEN_FILE].into_iter().chain(present);
     for file in certificates.chain(others.map(PathBuf::from)) {
         state_file::store_private(&bundle.join(&file), &fs::read(directory.join(&file))?)?;
     }

@@ -13,11 +13,11 @@ use crate::sql::{Session, after};
 use crate::{PostgresError, Programs, ServerView};
 
 pub mod edit;
-mod effective;
 pub(crate) mod fallback;
 pub(crate) mod files;
 pub(crate) mod keeper;
 pub(crate) mod kept;
+pub(crate) mod lines;
 pub mod pending;
 pub(crate) mod references;
 pub(crate) mod source;
@@ -51,12 +51,18 @@ pub struct Fallback {
     pub cause: String,
     /// Where they are now, from the volume's root.
     pub rejected: Vec<String>,
+    /// The settings that have their earlier lines again.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub settings: Vec<String>,
 }
 
 impl fmt::Display for Fallback {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         let cause = &self.cause;
         write!(out, "PostgreSQL runs with its last working configuration, because: {cause}")?;
+        if !self.settings.is_empty() {
+            write!(out, "\n  the changes to these were undone: {}", self.settings.join(", "))?;
+        }
         self.rejected.iter().try_for_each(|path| {
             write!(out, "\n  the changed file is now {}", path.trim_start_matches("data/"))
         })

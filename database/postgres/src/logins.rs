@@ -6,6 +6,7 @@ use std::time::Duration;
 use postgres_protocol::escape::escape_literal;
 use serde::Deserialize;
 
+use crate::configuration::vetting;
 use crate::sql::{Session, after};
 use crate::{PostgresError, ServerAddress, USER};
 
@@ -17,12 +18,11 @@ const NAMES_MAX: usize = 20;
 const QUERY: &str = "select json_build_object(
     'roles', (select json_object_agg(rolname, rolpassword) from pg_authid where rolcanlogin),
     'attributes', (select json_object_agg(rolname, concat(rolsuper, rolcreaterole, rolcreatedb,
-        rolreplication, rolbypassrls, rolvaliduntil, array(select roleid::regrole::text
-            from pg_auth_members where member = own.oid order by 1))) from pg_authid own),
+        rolreplication, rolbypassrls, rolinherit, rolconnlimit, rolvaliduntil,
+        array(select to_jsonb(m) - 'oid' from pg_auth_members m where member = own.oid
+            order by roleid, grantor))) from pg_authid own),
     'settings', (select coalesce(json_object_agg(lower(name), setting order by seqno), '{}')
-        from pg_file_settings where name is not null and sourcefile !~ '/quorate-[^/]*$'),
-    'files', (select json_object_agg(name, encode(sha256(pg_read_binary_file(setting)), 'hex'))
-        from pg_settings where name in ('hba_file', 'ident_file')))";
+        from pg_file_settings where name is not null and sourcefile !~ '/quorate-[^/]*$'))";
 
 /// The passwords and the access rules of a server. It has no `Debug`, because of the verifiers.
 #[derive(Deserialize)]
@@ -33,8 +33,9 @@ pub struct Logins {
     attributes: BTreeMap<String, String>,
     /// The values in the configuration files.
     settings: BTreeMap<String, Option<String>>,
-    /// A digest of each file of rules, by its setting.
-    files: BTreeMap<String, String>,
+    /// The digests of the rules and of the maps.
+    #[serde(skip)]
+    access: [String; 2],
 }
 
 impl Logins {
@@ -44,7 +45,8 @@ impl Logins {
     /// It does not answer in time.
     pub fn of(server: &ServerAddress) -> Result<Self, PostgresError> {
         let is_late = &after(TIMEOUT);
-        Session::connect(server, is_late)?.json(QUERY, is_late)
+        let access = vetting::access_digests(server)?;
+        Ok(Self { access, ..Session::connect(server, is_late)?.json(QUERY, is_late)? })
     }
 
     /// Gives the superuser of `server` the password that it has here, and returns what else is
@@ -101,8 +103,8 @@ impl Logins {
             names.extend((further > 0).then(|| format!("and {further} more")));
             format!("{change}: {}.", names.join(", "))
         });
-        let files = [("hba_file", "pg_hba.conf"), ("ident_file", "pg_ident.conf")].into_iter();
-        let files = files.filter(|(key, _)| self.files.get(*key) != now.files.get(*key));
+        let files = self.access.iter().zip(&now.access).zip(["pg_hba.conf", "pg_ident.conf"]);
+        let files = files.filter(|((before, after), _)| before != after);
         roles.chain(files.map(|(_, name)| format!("{name} has its earlier rules again."))).collect()
     }
 }

@@ -300,7 +300,13 @@ impl ReadReplica {
         let loaded = if options.is_ahead {
             startup_settings::keep_pending(programs, &places.files, &leader.address(), is_over)?
         } else {
-            startup_settings::withhold_pending(programs, volume, &leader.address(), is_over)?
+            startup_settings::withhold_pending(
+                programs,
+                volume,
+                system,
+                &leader.address(),
+                is_over,
+            )?
         };
         put(programs, &data.join(STANDBY), "")?;
         let _memory = options.memory.clone();

@@ -6,6 +6,7 @@
 use std::path::Path;
 
 use crate::configuration::files::{ALTERED, FileSet, SETTINGS};
+use crate::configuration::lines;
 use crate::{DATA, PostgresError, Programs, doing, store};
 
 /// Where `alter system` puts settings.
@@ -96,13 +97,11 @@ pub(crate) fn reset_in(set: &mut FileSet, unwanted: &[SettingReset]) {
 /// Returns the `contents` of a file, with the lines that set one of the `names` commented out.
 pub(crate) fn without(contents: &[u8], names: &[&str]) -> Vec<u8> {
     let prefix = |line: &[u8]| -> &[u8] {
-        let ends_name = |byte: &u8| byte.is_ascii_whitespace() || *byte == b'=';
-        let name = line.trim_ascii_start().split(ends_name).next().unwrap_or_default();
-        let is_unwanted = names.iter().any(|own| own.as_bytes().eq_ignore_ascii_case(name));
+        let key = lines::key(line).unwrap_or_default();
+        let is_unwanted = names.iter().any(|own| own.eq_ignore_ascii_case(&key));
         if is_unwanted { b"# " } else { b"" }
     };
-    let lines = contents.split_inclusive(|byte| *byte == b'\n');
-    lines.flat_map(|line| [prefix(line), line].concat()).collect()
+    lines::split(contents).flat_map(|line| [prefix(line), line].concat()).collect()
 }
 
 /// Returns the line that gives a setting its `value`.

@@ -23,8 +23,9 @@ use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use rustls::server::ParsedCertificate;
 use x509_parser::der_parser::{Oid, oid};
-use x509_parser::oid_registry::{OID_PKCS1_MD5WITHRSAENC, OID_PKCS1_SHA1WITHRSA};
+use x509_parser::oid_registry::{OID_HASH_SHA1, OID_PKCS1_MD5WITHRSAENC, OID_PKCS1_SHA1WITHRSA};
 use x509_parser::public_key::PublicKey;
+use x509_parser::signature_algorithm::SignatureAlgorithm;
 
 use crate::channel_binding;
 use crate::watched::WatchedFile;
@@ -157,6 +158,19 @@ pub fn is_users_own(pem: &str) -> bool {
     })
 }
 
+/// Returns why clients would reject the first certificate in `pem` now, whichever they trust.
+#[must_use]
+pub fn objection(pem: &str) -> Option<String> {
+    let leaf = CertificateDer::from_pem_slice(pem.as_bytes()).ok()?;
+    let (_, own) = x509_parser::parse_x509_certificate(&leaf).ok()?;
+    let validity = own.validity();
+    if !validity.is_valid() {
+        return Some(format!("it is valid from {} to {}", validity.not_before, validity.not_after));
+    }
+    let usage = own.extended_key_usage().ok()??.value;
+    (!usage.server_auth).then(|| "its extended key usage lacks serverAuth".into())
+}
+
 /// Returns whether the first certificate in `pem` is for all `names`.
 #[must_use]
 pub fn has_names(pem: &str, names: &[String]) -> bool {
@@ -192,8 +206,11 @@ fn read(folder: &Path) -> Result<Identity, Box<dyn Error>> {
 fn check_strength(certificate: &CertificateDer<'_>) -> Result<(), Box<dyn Error>> {
     let (_, own) = x509_parser::parse_x509_certificate(certificate)?;
     let subject = own.subject();
-    let algorithm = &own.signature_algorithm.algorithm;
-    if WEAK_SIGNATURES.contains(algorithm) && subject != own.issuer() {
+    let is_weak = match SignatureAlgorithm::try_from(&own.signature_algorithm) {
+        Ok(SignatureAlgorithm::RSASSA_PSS(pss)) => *pss.hash_algorithm_oid() == OID_HASH_SHA1,
+        Ok(_) | Err(_) => WEAK_SIGNATURES.contains(&own.signature_algorithm.algorithm),
+    };
+    if is_weak && subject != own.issuer() {
         return Err(format!("the SHA-1 or MD5 signature of {subject} is too weak").into());
     }
     match own.public_key().parsed() {
@@ -214,9 +231,11 @@ fn identity(pem: String) -> Result<Identity, Box<dyn Error>> {
         .map_err(|error| format!("it contains no private key ({})", pem_problem(&error)))?;
     let config = ServerConfig::builder_with_provider(Arc::new(aws_lc_rs::default_provider()));
     let config = config.with_safe_default_protocol_versions()?.with_no_client_auth();
-    let mut config = config.with_single_cert(chain, key).map_err(|error| match error {
-        rustls::Error::InconsistentKeys(_) => "the key is not that of its first certificate".into(),
-        other => other.to_string(),
+    let mut config = config.with_single_cert(chain, key).map_err(|error| {
+        match matches!(error, rustls::Error::InconsistentKeys(_)) {
+            true => "the key is not that of its first certificate".into(),
+            false => error.to_string(),
+        }
     })?;
     config.alpn_protocols = vec![ALPN.to_vec()];
     // PostgreSQL's clients do not resume sessions.

@@ -8,9 +8,8 @@ use std::path::{Path, PathBuf};
 
 use quorate_operations::apply::{Action, Change, Files};
 use quorate_postgres::Programs;
-use quorate_postgres::restore_points::now as wall_time;
-use quorate_proxy::certificate::{CERTIFICATE_FILE, ServerCertificate, is_users_own};
-use quorate_runtime::tls::{self, AUTHORITY_FILE, FOLDER};
+use quorate_proxy::certificate::{CERTIFICATE_FILE, ServerCertificate, is_users_own, objection};
+use quorate_runtime::tls::{AUTHORITY_FILE, FOLDER};
 use quorate_runtime::{config_file, state_file, user_file};
 use quorate_spec::database::PASSWORD_FILE;
 use quorate_spec::database_settings::{self, DatabaseSettings};
@@ -179,9 +178,10 @@ fn check(context: &Context, files: &Files, missing: &[(&str, &str)]) -> Result<(
     preflight::certificates(&staged).map_err(unstaged)?;
     ServerCertificate::load(staged.certificates.clone())?;
     let is_new = |file: &str| missing.iter().any(|(name, _)| name.ends_with(file));
-    let expiry = tls::expiry(&staged.certificates.join(CERTIFICATE_FILE));
-    if is_new(CERTIFICATE_FILE) && expiry.is_some_and(|seconds| seconds < wall_time() / 1000) {
-        bail!(Invalid, "{CERTIFICATE_FILE} has expired");
+    if let Some((_, pem)) = missing.iter().find(|(name, _)| name.ends_with(CERTIFICATE_FILE))
+        && let Some(cause) = objection(pem)
+    {
+        bail!(Invalid, "clients would reject {CERTIFICATE_FILE}: {cause}");
     }
     if is_new(PASSWORD_FILE) {
         user_file::read_password(&staged.password_file())

@@ -51,11 +51,14 @@ pub(super) fn make(context: &Context, files: &Files, operation: String) -> Resul
     let settings = config.database.postgresql.as_ref().map(|settings| &settings.0);
     let declared = Declared { settings, rules: rules.as_deref(), maps: maps.as_deref() };
     rollout.sets_password = rollout.report.changes.iter().any(|own| own.name == PASSWORD_FILE);
+    // A new database takes the file's, and a secondary region gets that of the primary one.
+    let has_own_password =
+        context.halt() == Some(Halt::Stopped) || context.dir.reports().is_importing();
     match lack_of_primary(context) {
         None => plan_postgres(context, declared, &verdicts, &mut rollout)?,
-        Some(reason) if rollout.sets_password && context.halt() == Some(Halt::Stopped) => {
+        Some(reason) if rollout.sets_password && has_own_password => {
             bail!(Refused, "the new password cannot be set, because {reason}. Nothing was changed";
-                "run `quorate pg start` first");
+                "repeat this once the database accepts writes");
         }
         Some(reason) => {
             if std::mem::take(&mut rollout.sets_password)
@@ -154,7 +157,10 @@ fn plan_postgres(
         bail!(Unavailable, "no writer has mounted the database"; "see `quorate status`");
     }
     let resets = resets::pending(&dir.directory);
-    let proposal = Proposal::new(&bundle::programs(context)?, &mount, declared, &resets)?;
+    let system = reports.last_server().and_then(|own| Some(own.report.database.as_ref()?.system));
+    let programs = bundle::programs(context)?;
+    let proposal = Proposal::new(&programs, &mount, system.unwrap_or_default(), declared, &resets)?;
+    rollout.changes_files |= !proposal.settings.is_empty() || !proposal.lines.is_empty();
     let report = &mut rollout.report;
     let primary = reports.primary().map(|primary| primary.server.address());
     let pending = match primary.as_ref().map(Pending::of).transpose() {
@@ -228,7 +234,6 @@ fn plan_postgres(
     }
 
     rollout.has_postgres = true;
-    rollout.changes_files |= !proposal.edit.is_empty();
     rollout.restarts_postgres = needs(report, Action::RestartPostgres);
     if !proposal.edit.is_empty() || rollout.restarts_postgres || rollout.restarts_machines {
         for (name, _) in hosts {

@@ -4,7 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use quorate_api::operation::State;
-use quorate_operations::apply::{ApplyReport, Files, MAPS_FILE, RULES_FILE};
+use quorate_operations::apply::{
+    ApplyReport, ApplyRequest, Files, MAPS_FILE, RULES_FILE, revision,
+};
 use quorate_plane::rollout::Replicas;
 use quorate_postgres::configuration::edit::Edit;
 use quorate_postgres::internal_role;
@@ -25,7 +27,7 @@ pub(super) struct Version {
     pub(super) files: Files,
     /// Those of PostgreSQL.
     pub(super) edit: Edit,
-    /// The operation that has brought them.
+    /// That of the request which has brought them.
     pub(super) revision: String,
 }
 
@@ -76,24 +78,27 @@ impl Rollout {
     /// Prepares the installation of `target`.
     pub(super) fn begin(&mut self) {
         self.unwritten.clone_from(&self.machines);
-        self.is_loaded = self.target.edit.is_empty() && !self.sets_password;
+        self.is_loaded = self.target.edit.is_empty();
     }
 
-    /// Gives it the next revision after that of the `earlier` rollout. Fails if its files are from
-    /// another one, their `base`.
-    pub(super) fn succeed(&mut self, earlier: Option<&Self>, base: Option<&str>) -> Result<()> {
-        let current = earlier.map_or("", |earlier| &earlier.target.revision);
-        // Without a primary, its files have not been compared.
-        let may_differ = self.changes_files || !self.has_postgres;
-        if may_differ && !current.is_empty() && base.is_some_and(|base| base != current) {
+    /// Gives it the revision of the `request`, if that changes a file. Fails if its files lack the
+    /// changes of the `earlier` rollout.
+    pub(super) fn succeed(&mut self, earlier: Option<&Self>, request: &ApplyRequest) -> Result<()> {
+        let current = earlier.map_or_default(|earlier| earlier.target.revision.clone());
+        let is_stale = !current.is_empty()
+            && request.revisions.as_ref().is_some_and(|known| !known.contains(&current));
+        if is_stale && self.changes_files {
             let changes = self.report.changes.iter().map(|change| format!("\n  {change}"));
             bail!(Conflict, "the cluster was changed from another directory since these files were \
                 copied or applied. Nothing was changed, because they may undo that:{}\n",
-                String::from_iter(changes); "apply from that directory or a new copy of it, or else with `--force`");
+                String::from_iter(changes);
+                "apply from that directory or a new copy of it, or else with `--force`");
         }
-        self.previous.revision = current.into();
-        self.target.revision = if self.changes_files { &self.operation } else { current }.into();
-        self.report.revision.clone_from(&self.target.revision);
+        self.target.revision =
+            if self.changes_files { revision(&request.files) } else { current.clone() };
+        self.previous.revision = current;
+        // Files that change nothing may still lack a part, which their next edit would replace.
+        self.report.revision = (!is_stale).then(|| self.target.revision.clone());
         Ok(())
     }
 
@@ -254,7 +259,7 @@ pub(crate) fn follow(context: &Context) -> Result<()> {
     Ok(())
 }
 
-/// Gives this machine's primary its files and its password. Returns whether that is complete.
+/// Gives this machine's primary its files. Returns whether that is complete.
 fn load(context: &Context, rollout: &Rollout) -> Result<bool> {
     let mount = context.dir.running()?.files_of(context.own_writer().0.name);
     rollout.target.edit.install(&bundle::programs(context)?, &mount)?;
@@ -264,8 +269,5 @@ fn load(context: &Context, rollout: &Rollout) -> Result<bool> {
     };
     let _hold = database::hold(&context.dir, &primary)?;
     internal_role::reload(&primary.server.address())?;
-    if rollout.sets_password {
-        database::apply_password(&context.dir)?;
-    }
     Ok(true)
 }

@@ -3,7 +3,7 @@
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
-use quorate_operations::apply::{Files, MAPS_FILE, RULES_FILE};
+use quorate_operations::apply::{Files, MAPS_FILE, RULES_FILE, revision};
 use quorate_operations::certificates;
 use quorate_proxy::certificate::{CERTIFICATE_FILE, has_names};
 use quorate_runtime::tls::{FOLDER, VALID_FOR};
@@ -20,9 +20,8 @@ use crate::configure::{self, OPERATOR, REVISION_FILE, SERVER};
 pub struct Source {
     /// Its files.
     pub files: Files,
-    /// The revision of the cluster's files that they are edited from. A local cluster has only one
-    /// directory, and none.
-    pub revision: Option<String>,
+    /// The revisions that they are edited from. A local cluster has only one directory, and none.
+    pub revisions: Option<Vec<String>>,
     directory: PathBuf,
     /// The directory of `quorate configure`, if it is that.
     home: Option<PathBuf>,
@@ -46,7 +45,7 @@ impl Source {
     /// Reads the directory of a local cluster.
     pub fn of_local(directory: &Path) -> Result<Self> {
         let files = read(bundle::names(true), |name| directory.join(name))?;
-        Ok(Self { files, revision: None, directory: directory.into(), home: None })
+        Ok(Self { files, revisions: None, directory: directory.into(), home: None })
     }
 
     /// Returns the configuration that an operator edits: that from which `quorate configure` has
@@ -59,7 +58,9 @@ impl Source {
         }
         for name in [FILE, PASSWORD_FILE, RULES_FILE, MAPS_FILE] {
             let (copy, original) = (bundle.join(name), original.with_file_name(name));
-            if configure::is_edited_later(&copy, &original) {
+            // The user may have removed the rules, to keep those of the cluster.
+            let is_bundled = !original.exists() && configure::is_bundled(&copy);
+            if configure::is_edited_later(&copy, &original) && !is_bundled {
                 bail!(Refused, "{} was edited, but it is only a copy", copy.display();
                     "make the change in {}", original.display());
             }
@@ -81,7 +82,8 @@ impl Source {
     /// of the endpoints again, if that is Quorate's and lacks one of their names.
     pub fn of_machines(config: &ClusterConfig, is_dry_run: bool) -> Result<Self> {
         let directory = config.path.with_file_name(".");
-        let revision = user_file::read(&directory.join(REVISION_FILE)).unwrap_or_default();
+        let revisions = user_file::read(&directory.join(REVISION_FILE)).unwrap_or_default();
+        let mut revisions = Vec::from_iter(revisions.split_whitespace().map(String::from));
         let home = Some(directory.clone()).filter(|own| own.join(FOLDER).join("ca.key").exists());
         if let Some(home) = home.as_ref().filter(|_| !is_dry_run) {
             configure::keep_own_certificate(home)?;
@@ -101,12 +103,17 @@ impl Source {
             // The operator's bundle has only some, and those may be older than the machines'.
             files.retain(|name, _| !name.starts_with(FOLDER) || name.ends_with(CERTIFICATE_FILE));
         }
-        Ok(Self { files, revision: Some(revision.trim().into()), directory, home })
+        // The cluster may take them without this process learning of it.
+        if !is_dry_run && !revisions.contains(&revision(&files)) {
+            revisions.push(revision(&files));
+            let _ = state_file::store_private(&directory.join(REVISION_FILE), revisions.join("\n"));
+        }
+        Ok(Self { files, revisions: Some(revisions), directory, home })
     }
 
-    /// Records that the cluster has the files, as `revision`, and gives them to the bundles.
-    pub fn record(&self, revision: &str) -> Result<()> {
-        if self.revision.as_ref().is_some_and(|own| own != revision) {
+    /// Records the cluster's `revision`, and gives the files to the bundles.
+    pub fn record(&self, revision: Option<&str>) -> Result<()> {
+        if let Some(revision) = revision.filter(|own| self.revisions.is_some() && !own.is_empty()) {
             state_file::store_private(&self.directory.join(REVISION_FILE), revision)?;
         }
         self.home.as_deref().map(configure::write_bundles).transpose()?;

@@ -7,6 +7,8 @@ use serde::{Deserialize, Serialize};
 use similar::{ChangeTag, TextDiff};
 
 use super::files::{ALTERED, Contents, FILE_BYTES_MAX, MAPS, Part, RULES, SETTINGS};
+use super::kept::Kept;
+use super::lines;
 use super::source::{Source, UserView};
 use super::trial::Trial;
 use crate::internal_role::{ACCESS, NO_TCP, ROLE};
@@ -73,14 +75,19 @@ fn text(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes).into_owned()
 }
 
-/// Returns the settings in lines as `ALTER SYSTEM` writes them.
+/// Returns the values that the lines of a file give their settings.
 fn assignments(bytes: &[u8]) -> BTreeMap<String, String> {
-    let assignment = |line: &str| {
-        let (name, value) = line.split_once(" = '").filter(|_| !line.starts_with('#'))?;
-        let value = value.strip_suffix('\'')?.replace("''", "'").replace("\\\\", "\\");
-        Some((name.to_lowercase(), value))
+    let assignment = |line: &[u8]| {
+        let name = lines::key(line)?;
+        let rest = text(line.trim_ascii().get(name.len()..)?);
+        let rest = rest.trim_start_matches([' ', '\t', '=']);
+        let value = match rest.strip_prefix('\'').and_then(|quoted| quoted.rsplit_once('\'')) {
+            Some((quoted, _)) => quoted.replace("''", "'").replace("\\\\", "\\"),
+            None => rest.split([' ', '\t', '#']).next()?.into(),
+        };
+        Some((name, value))
     };
-    text(bytes).lines().filter_map(assignment).collect()
+    lines::split(bytes).filter_map(assignment).collect()
 }
 
 /// Splits `postgresql.conf` into the user's lines and the declared ones.
@@ -162,18 +169,32 @@ impl Source for Edited<'_> {
 }
 
 impl Proposal {
-    /// Compares what is `declared` with the volume at `mount`, which another process serves. Its
-    /// next start applies the `resets`.
+    /// Compares what is `declared` with the database `system` at `mount`, which another process
+    /// serves. Its next start applies the `resets`.
     ///
     /// # Errors
     /// The files cannot be read.
     pub fn new(
         programs: &Programs,
         mount: &Path,
+        system: u64,
         declared: Declared<'_>,
         resets: &[SettingReset],
     ) -> Result<Self, PostgresError> {
-        Self::of(&UserView { programs, mount }, declared, resets)
+        let source = UserView { programs, mount };
+        let mut proposal = Self::of(&source, declared, resets)?;
+        // A reload would reject a file with a mistake, and keep the rules that are to go.
+        let kept = Kept::load(&source, system)?;
+        for part in [Part::Rules, Part::Maps] {
+            let in_effect =
+                kept.in_effect(part).and_then(|own| own.files.get(part.root())?.clone());
+            if let Some((previous, in_effect)) =
+                proposal.undo.files.get_mut(part.root()).zip(in_effect)
+            {
+                *previous = in_effect;
+            }
+        }
+        Ok(proposal)
     }
 
     fn of(
@@ -288,7 +309,7 @@ mod tests {
     #[test]
     fn declared_settings_replace_earlier_ones_and_those_of_alter_system() {
         let main = format!("port = 1\n{BEGIN}\ngone = '1'\n{END}\nlater = 2");
-        let volume = BTreeMap::from([(SETTINGS, &*main), (ALTERED, "a = '1'\nother = '2'\n")]);
+        let volume = BTreeMap::from([(SETTINGS, &*main), (ALTERED, "A=1 # x\nother = '2'\n")]);
         let settings = BTreeMap::from([("a".into(), "it's \\".into())]);
         let declared = Declared { settings: Some(&settings), ..Declared::default() };
         let proposal = Proposal::of(&volume, declared, &[]).unwrap();
@@ -301,7 +322,7 @@ mod tests {
             read(SETTINGS),
             format!("port = 1\nlater = 2\n{BEGIN}\na = 'it''s \\\\'\n{END}\n")
         );
-        assert_eq!(read(ALTERED), "# a = '1'\nother = '2'\n");
+        assert_eq!(read(ALTERED), "# A=1 # x\nother = '2'\n");
 
         let again = Proposal::of(&edited, declared, &[]).unwrap();
         assert!(again.edit.is_empty() && again.settings.is_empty());

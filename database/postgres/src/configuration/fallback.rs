@@ -5,6 +5,7 @@ use std::path::Path;
 use super::Fallback;
 use super::files::{FILE_BYTES_MAX, Part, Parts};
 use super::kept::{self, Kept};
+use super::lines::{self, Keys};
 use super::source::{Mounted, Source, Stored};
 use super::trial::Trial;
 use crate::control::ControlFile;
@@ -89,8 +90,8 @@ impl Site<'_> {
     }
 
     /// Runs `start`. A trial has no database, so it misses a setting that only this one rules out,
-    /// such as too few replication slots. After two failures that `blame` puts on the server, the
-    /// settings that were in effect last are therefore tried too. They stay only if they help.
+    /// such as too few replication slots. After two failures that `blame` puts on the server, more
+    /// and more changes since the last start are therefore undone, until that helps.
     pub(crate) fn start<T, E: From<PostgresError>>(
         self,
         epoch: u64,
@@ -103,23 +104,40 @@ impl Site<'_> {
         }
         let before = self.kept()?;
         let current = self.current().remove(&Part::Settings);
-        let Some(started) = before.started().filter(|own| current.is_some_and(|new| new != **own))
-        else {
+        let Some((started, current)) = before.started().zip(current) else { return first };
+        let changed = lines::changed(started, &current);
+        if changed.is_empty() {
             return first;
-        };
+        }
         let second = start();
         let Some(cause) = second.as_ref().err().and_then(&blame) else { return second };
-        let mut kept = before.clone();
-        self.restore(&mut kept, [(Part::Settings, started.clone())].into(), cause, epoch)?;
-        start().or_else(|_| {
+        // The others have been in effect, so they are the last to go.
+        let pending = &changed & &self.needing_restart();
+        let named = Keys::from_iter(pending.iter().filter(|key| cause.contains(*key)).cloned());
+        let mut attempts = vec![named, pending, changed];
+        attempts.dedup();
+        for keys in attempts.iter().filter(|keys| !keys.is_empty()) {
+            let (mut kept, files) = (before.clone(), lines::undo(started, &current, keys));
+            self.restore(&mut kept, [(Part::Settings, files)].into(), cause.clone(), epoch)?;
+            if let Ok(started) = start() {
+                return Ok(started);
+            }
             for rejected in kept.fallback.iter().flat_map(|fallback| &fallback.rejected) {
                 let rejected = self.places.files.join(rejected);
                 let renamed = self.programs.files().rename(&rejected, &rejected.with_extension(""));
                 renamed.map_err(doing(RESTORING))?;
             }
             save(self.programs, &self.places.files, &before)?;
-            second
-        })
+        }
+        second
+    }
+
+    /// Returns those of PostgreSQL's own settings that only a start changes.
+    fn needing_restart(self) -> Keys {
+        let described = self.programs.command("postgres").arg("--describe-config").output();
+        let described = String::from_utf8_lossy_owned(described.map_or_default(|own| own.stdout));
+        let names = described.lines().filter_map(|line| line.split_once("\tpostmaster\t"));
+        names.map(|(name, _)| name.to_lowercase()).collect()
     }
 
     fn restore(
@@ -136,8 +154,16 @@ impl Site<'_> {
                 rejected.push(format!("{path}.{REJECTED}"));
             }
         }
-        tracing::warn!(cause, ?rejected, "PostgreSQL starts with its kept configuration");
-        kept.fallback = Some(Fallback { epoch, cause, rejected });
+        let versions = self.current().remove(&Part::Settings).zip(parts.get(&Part::Settings));
+        let settings =
+            Vec::from_iter(versions.map_or_default(|(own, new)| lines::changed(&own, new)));
+        tracing::warn!(
+            cause,
+            ?rejected,
+            ?settings,
+            "PostgreSQL starts with its kept configuration"
+        );
+        kept.fallback = Some(Fallback { epoch, cause, rejected, settings });
         kept.restoring = parts;
         // A mixture of old and new rules could admit more than either, so this must be finished.
         write(self.programs, &self.places.files, kept)?;

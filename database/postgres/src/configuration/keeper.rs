@@ -13,12 +13,12 @@ use quorate_fs::pages::Pages;
 use quorate_runtime::clock::{Clock, Timestamp};
 use rustix::io::Errno;
 
+use super::ConfigurationReport;
 use super::fallback::{Site, save, trial_parent};
 use super::files::{Part, Parts};
-use super::kept::Kept;
+use super::kept::{Kept, salvage};
 use super::pending::Pending;
 use super::source::Stored;
-use super::{ConfigurationReport, effective};
 use crate::storage::Storage;
 use crate::{PostgresError, Programs, Server, ServerPaths, doing};
 
@@ -41,8 +41,6 @@ struct Shared {
     storage: Weak<dyn Storage>,
     postmaster: u32,
     kept: Mutex<Kept>,
-    /// Whether the primary has read its settings since their effect was recorded.
-    has_reloaded: AtomicBool,
     is_over: AtomicBool,
     thread: OnceLock<Thread>,
 }
@@ -63,7 +61,6 @@ impl Keeper {
             storage: Weak::clone(&server.storage),
             postmaster: server.pid(),
             kept: Mutex::new(kept),
-            has_reloaded: AtomicBool::new(false),
             is_over: AtomicBool::new(false),
             thread: OnceLock::new(),
         });
@@ -99,7 +96,6 @@ impl<P: Pages> Gate<P> for Shared {
                     Errno::BUSY
                 },
             )?;
-            self.has_reloaded.fetch_or(part == Part::Settings, Ordering::SeqCst);
             self.thread.get().inspect(|thread| thread.unpark());
         }
         Ok(())
@@ -150,11 +146,6 @@ impl Shared {
             thread::park_timeout(POLL_INTERVAL);
             let Ok(current) = self.with_site(|site| site.current()) else { return };
             let settled = self.settle(&current);
-            if self.has_reloaded.swap(false, Ordering::SeqCst)
-                && !self.record_effect(&current).is_ok_and(|is_done| is_done)
-            {
-                self.has_reloaded.store(true, Ordering::SeqCst);
-            }
             if current != checked || clock.now() >= due {
                 let failure = settled.and_then(|()| self.failure(&current));
                 let pending = Pending::ask(&self.places.address(), &|| self.is_over());
@@ -191,26 +182,13 @@ impl Shared {
                 // The machine may be at fault, so the version may be in effect.
                 return Ok(());
             }
-            self.change(|kept| kept.settle(part, &files, is_valid))?;
+            let usable = match part {
+                _ if is_valid => Some(files.clone()),
+                Part::Settings => Some(salvage(&working, &files, &|parts| self.failure(parts))?),
+                Part::Rules | Part::Maps => None,
+            };
+            self.change(|kept| kept.settle(part, &files, usable))?;
         }
-    }
-
-    /// Records the settings that are in effect, so that a fallback loses none of them. Returns
-    /// `false` if the `current` files have changed meanwhile.
-    fn record_effect(&self, current: &Parts) -> Result<bool, PostgresError> {
-        let Some(files) = current.get(&Part::Settings) else { return Ok(true) };
-        let effective = effective::of(&self.places.address(), files, &|| self.is_over())?;
-        if self.with_site(|site| site.current())? != *current {
-            return Ok(false);
-        }
-        let Some(effective) = effective else { return Ok(true) };
-        let mut candidate = self.kept.lock().working(current);
-        let is_known =
-            candidate.insert(Part::Settings, effective.clone()).as_ref() == Some(&effective);
-        if is_known || self.failure(&candidate)?.is_none() {
-            self.change(|kept| kept.run_with(effective, files))?;
-        }
-        Ok(true)
     }
 
     /// A fallback is reported until the user changes the configuration, or removes what it

@@ -7,9 +7,9 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::Fallback;
 use super::files::{FileSet, Part, Parts};
 use super::source::Source;
+use super::{Fallback, lines};
 use crate::PostgresError;
 
 /// The file in the volume's root.
@@ -40,7 +40,7 @@ pub(crate) struct Kept {
     /// The system identifier. An import or an upgrade brings another configuration.
     system: u64,
     parts: BTreeMap<Part, History>,
-    /// The settings without the changes that wait for a restart, unless they are the working ones.
+    /// The settings of the last start, once a reload has replaced them.
     started: Option<FileSet>,
     /// What is being written over the user's files.
     pub(super) restoring: Parts,
@@ -60,6 +60,11 @@ impl Kept {
     pub(crate) fn access(&self) -> Parts {
         let others = self.parts.iter().filter(|(part, _)| **part != Part::Settings);
         others.filter_map(|(part, history)| Some((*part, history.last()?.clone()))).collect()
+    }
+
+    /// Returns the version of a part that is in effect, unless a later one awaits its trial.
+    pub(crate) fn in_effect(&self, part: Part) -> Option<&FileSet> {
+        self.parts.get(&part).filter(|own| own.untried.is_empty())?.working.as_ref()
     }
 
     /// Records that a primary has started with these `parts`.
@@ -88,26 +93,14 @@ impl Kept {
         parts.find_map(|(part, history)| Some((*part, history.untried.first()?.clone())))
     }
 
-    /// Records the outcome of that trial.
-    pub(super) fn settle(&mut self, part: Part, files: &FileSet, is_valid: bool) {
+    /// Records the outcome of that trial: as much of the version as is `usable`.
+    pub(super) fn settle(&mut self, part: Part, files: &FileSet, usable: Option<FileSet>) {
         let history = self.parts.get_mut(&part).filter(|own| own.untried.first() == Some(files));
         let Some(history) = history else { return };
-        let files = history.untried.remove(0);
-        let replaced = is_valid.then(|| history.working.replace(files)).flatten();
+        history.untried.remove(0);
+        let replaced = usable.and_then(|usable| history.working.replace(usable));
         if part == Part::Settings && self.started.is_none() {
             self.started = replaced;
-        }
-    }
-
-    /// Records the settings that the primary has in effect. They become the working ones too,
-    /// unless those are its `current` files, whose pending changes the next start is to apply.
-    pub(super) fn run_with(&mut self, effective: FileSet, current: &FileSet) {
-        let history = self.parts.entry(Part::Settings).or_default();
-        if history.untried.is_empty() {
-            if history.working.as_ref() != Some(current) {
-                history.working = Some(effective.clone());
-            }
-            self.started = Some(effective).filter(|own| history.working.as_ref() != Some(own));
         }
     }
 
@@ -117,7 +110,7 @@ impl Kept {
         current.clone().into_iter().chain(known).collect()
     }
 
-    /// Returns the settings that the last primary had in effect.
+    /// Returns the settings with which the last primary started.
     pub(super) fn started(&self) -> Option<&FileSet> {
         self.started.as_ref().or(self.parts.get(&Part::Settings)?.working.as_ref())
     }
@@ -148,9 +141,28 @@ impl Kept {
                 }
             }
         }
+        if let Some((own, working)) = current.get(&Part::Settings).zip(chosen.get(&Part::Settings))
+            && own != working
+        {
+            chosen.insert(Part::Settings, salvage(&chosen, own, failure)?);
+        }
         chosen.retain(|part, files| current.get(part) != Some(files));
         Ok(Some((chosen, cause)))
     }
+}
+
+/// Returns as much of the `broken` settings as a server starts with, beside the `working` parts.
+pub(super) fn salvage(
+    working: &Parts,
+    broken: &FileSet,
+    failure: Failure<'_>,
+) -> Result<FileSet, PostgresError> {
+    let is_valid = |files: &FileSet| {
+        let mut candidate = working.clone();
+        candidate.insert(Part::Settings, files.clone());
+        Ok(failure(&candidate)?.is_none())
+    };
+    lines::salvage(&working.get(&Part::Settings).cloned().unwrap_or_default(), broken, &is_valid)
 }
 
 impl History {
@@ -198,7 +210,7 @@ mod tests {
                     kept.read(Part::Rules, Some(files.clone()));
                     in_effect = if is_valid(&files) { files } else { in_effect };
                 } else if let Some((part, files)) = kept.untried() {
-                    kept.settle(part, &files, is_valid(&files));
+                    kept.settle(part, &files, is_valid(&files).then(|| files.clone()));
                 }
                 has_overflowed |= kept.parts.values().any(|own| own.untried.len() == UNTRIED_MAX);
                 match kept.replacements(&[(Part::Rules, version(7))].into(), &failure).unwrap() {

@@ -57,17 +57,17 @@ fn lack_of_standbys(value: &str, connected: &[String]) -> Option<String> {
     })
 }
 
-/// Returns a digest of the rules and the user name maps of `server`.
+/// Returns the digests of the rules and of the user name maps of `server`, with included files.
 ///
 /// # Errors
 /// It does not respond.
-pub fn access_digest(server: &ServerAddress) -> Result<String, PostgresError> {
+pub fn access_digests(server: &ServerAddress) -> Result<[String; 2], PostgresError> {
     let is_over = &after(TIMEOUT);
-    let query = "select md5(concat(
-        array(select (type, database, user_name, address, netmask, auth_method, options)
-            from pg_hba_file_rules),
-        array(select (map_name, sys_name, pg_username) from pg_ident_file_mappings)))";
-    Session::connect(server, is_over)?.ask(query, is_over)
+    let query = "select json_build_array(
+        md5(array(select (type, database, user_name, address, netmask, auth_method, options)
+            from pg_hba_file_rules)::text),
+        md5(array(select (map_name, sys_name, pg_username) from pg_ident_file_mappings)::text))";
+    Session::connect(server, is_over)?.json(query, is_over)
 }
 
 #[cfg(test)]

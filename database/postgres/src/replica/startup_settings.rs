@@ -5,9 +5,11 @@ use std::path::Path;
 
 use serde::Deserialize;
 
-use crate::configuration::files::ALTERED;
-use crate::configuration::pending;
+use crate::configuration::files::{ALTERED, Part};
+use crate::configuration::kept::Kept;
 use crate::configuration::references::resolve;
+use crate::configuration::source::Stored;
+use crate::configuration::{lines, pending};
 use crate::sql::Session;
 use crate::storage::Storage;
 use crate::{
@@ -141,6 +143,7 @@ struct Pending {
 pub(super) fn withhold_pending(
     programs: &Programs,
     (mount, storage): (&Path, &dyn Storage),
+    system: u64,
     primary: &ServerAddress,
     is_over: &dyn Fn() -> bool,
 ) -> Result<Loaded, PostgresError> {
@@ -162,12 +165,18 @@ pub(super) fn withhold_pending(
     let session = Session::connect(primary, is_over)?;
     let Pending { errors, running } = session.json(&query, is_over)?;
     let inside = errors.iter().filter_map(|(file, line)| Some((resolve(DATA, file)?, *line)));
+    // This session hides the running value of each setting that it sets itself.
+    let kept = Kept::load(&Stored(storage), system)?;
+    let mut earlier = Vec::new();
     for (file, number) in inside {
         let text = storage.read_at(&file, 0, usize::MAX).map_err(doing("reading the settings"))?;
-        let lines = text.split_inclusive(|byte| *byte == b'\n').zip(1..);
-        let kept = lines.map(|(line, own)| if own == number { b"\n" } else { line });
-        store(programs, &mount.join(file), Vec::from_iter(kept).concat())?;
+        let wrong = lines::split(&text).nth(number - 1).zip(kept.in_effect(Part::Settings));
+        lines::append(&mut earlier, wrong.and_then(|(line, own)| lines::counterpart(own, line)));
+        let lines = lines::split(&text).zip(1..);
+        let others = lines.map(|(line, own)| if own == number { b"\n" } else { line });
+        store(programs, &mount.join(file), Vec::from_iter(others).concat())?;
     }
+    put(programs, &mount.join(ALTERED), &format!("\n{}", String::from_utf8_lossy(&earlier)))?;
     pin(programs, mount, running)?;
     Loaded::ask(&session, is_over)
 }
