@@ -86,8 +86,7 @@ fn each_is_refused_and_then_undone(name: &str, mistakes: &[(&str, &str, &str)]) 
 
         fail_over(&up);
         assert!(report(&up)["fallback"]["cause"].to_string().contains(word), "{line}");
-        let restored = fs::read_to_string(path(&up, file)).unwrap();
-        assert_eq!(restored.replace(&format!("\n# {line}\n"), ""), before, "{line}");
+        assert_eq!(fs::read_to_string(path(&up, file)).unwrap(), before, "{line}");
         let rejected = path(&up, &format!("{file}.rejected"));
         assert!(fs::read_to_string(&rejected).unwrap().contains(line), "{line}");
         fs::remove_file(rejected).unwrap();

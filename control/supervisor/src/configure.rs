@@ -258,10 +258,9 @@ fn bundle(directory: &Path, name: &str, certificates: &[&str]) -> std::io::Resul
     let bundle = directory.join(name);
     DirBuilder::new().recursive(true).mode(0o700).create(bundle.join(FOLDER))?;
     let certificates = certificates.iter().map(|name| Path::new(FOLDER).join(name));
-    let (present, absent): (Vec<_>, Vec<_>) = [RULES_FILE, MAPS_FILE, REVISION_FILE]
-        .into_iter()
-        .partition(|name| directory.join(name).exists());
-    absent.into_iter().for_each(|name| _ = fs::remove_file(bundle.join(name)));
+    // Rules that were removed here stay there, so that a copy replaces any older ones.
+    let optional = [RULES_FILE, MAPS_FILE, REVISION_FILE].into_iter();
+    let present = optional.filter(|name| directory.join(name).exists());
     let others = [FILE, PASSWORD_FILE, TOKEN_FILE].into_iter().chain(present);
     for file in certificates.chain(others.map(PathBuf::from)) {
         state_file::store_private(&bundle.join(&file), &fs::read(directory.join(&file))?)?;

@@ -8,16 +8,12 @@ use similar::{ChangeTag, TextDiff};
 
 use super::files::{ALTERED, Contents, FILE_BYTES_MAX, MAPS, Part, RULES, SETTINGS};
 use super::kept::Kept;
-use super::lines;
+use super::lines::{self, BEGIN, END};
 use super::source::{Source, UserView};
 use super::trial::Trial;
 use crate::internal_role::{ACCESS, NO_TCP, ROLE};
 use crate::settings::{self, SettingReset};
 use crate::{PostgresError, Programs, store};
-
-/// The lines around the declared settings, at the end of `postgresql.conf`.
-const BEGIN: &str = "# The next lines belong to `quorate apply`, which replaces them.";
-const END: &str = "# The lines of `quorate apply` end here.";
 
 /// What an operator has declared. A part that is `None` stays as it is.
 #[derive(Clone, Copy, Debug, Default)]

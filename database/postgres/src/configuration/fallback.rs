@@ -114,10 +114,13 @@ impl Site<'_> {
         // The others have been in effect, so they are the last to go.
         let pending = &changed & &self.needing_restart();
         let named = Keys::from_iter(pending.iter().filter(|key| cause.contains(*key)).cloned());
-        let mut attempts = vec![named, pending, changed];
-        attempts.dedup();
+        let declared = &changed & &Keys::from([lines::DECLARED.into()]);
+        let mut attempts = Vec::new();
+        for keys in [named, declared.clone(), pending.clone(), &declared | &pending, changed] {
+            attempts.extend((!attempts.contains(&keys)).then_some(keys));
+        }
         for keys in attempts.iter().filter(|keys| !keys.is_empty()) {
-            let (mut kept, files) = (before.clone(), lines::undo(started, &current, keys));
+            let (mut kept, files) = (before.clone(), lines::combine(&current, started, keys));
             self.restore(&mut kept, [(Part::Settings, files)].into(), cause.clone(), epoch)?;
             if let Ok(started) = start() {
                 return Ok(started);

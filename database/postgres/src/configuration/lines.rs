@@ -8,6 +8,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::files::{ALTERED, FileSet};
 use crate::PostgresError;
 
+/// The lines around the declared settings, at the end of `postgresql.conf`.
+pub(super) const BEGIN: &str = "# The next lines belong to `quorate apply`, which replaces them.";
+pub(super) const END: &str = "# The lines of `quorate apply` end here.";
+
+/// The key of those lines and of all between them, which change together.
+pub(super) const DECLARED: &str = "[postgresql]";
+
+/// The most trials of a search, which may delay a failover. The remaining changes are undone.
+const TRIALS_MAX: usize = 16;
+
 /// What identifies lines across versions: the names of settings, and whole `include` lines.
 pub(crate) type Keys = BTreeSet<String>;
 
@@ -23,14 +33,23 @@ pub(crate) fn split(contents: &[u8]) -> impl Iterator<Item = &[u8]> {
     contents.split_inclusive(|byte| *byte == b'\n')
 }
 
+fn with_keys(contents: &[u8]) -> impl Iterator<Item = (Option<String>, &[u8])> {
+    split(contents).scan(false, |is_declared, line| {
+        *is_declared |= line.trim_ascii() == BEGIN.as_bytes();
+        let key = if *is_declared { Some(DECLARED.into()) } else { key(line) };
+        *is_declared &= line.trim_ascii() != END.as_bytes();
+        Some((key, line))
+    })
+}
+
 /// Returns the lines of each key with their files. Those of `ALTER SYSTEM` come last.
 fn by_key(set: &FileSet) -> BTreeMap<String, Vec<(&str, &[u8])>> {
     let mut files = Vec::from_iter(&set.files);
     files.sort_by_key(|(path, _)| *path == ALTERED);
     let mut found = BTreeMap::<_, Vec<_>>::new();
     for (path, contents) in files {
-        for line in contents.iter().flat_map(|contents| split(&contents.0)) {
-            if let Some(key) = key(line) {
+        for (key, line) in contents.iter().flat_map(|contents| with_keys(&contents.0)) {
+            if let Some(key) = key {
                 found.entry(key).or_default().push((path.as_str(), line.trim_ascii()));
             }
         }
@@ -41,7 +60,10 @@ fn by_key(set: &FileSet) -> BTreeMap<String, Vec<(&str, &[u8])>> {
 /// Returns the line of `set` that decides the setting which `line` is about.
 pub(crate) fn counterpart<'a>(set: &'a FileSet, line: &[u8]) -> Option<&'a [u8]> {
     let name = key(line).filter(|own| !own.starts_with("include"))?;
-    Some(by_key(set).get(&name)?.last()?.1)
+    let all = by_key(set);
+    let lines = [&*name, DECLARED].into_iter().filter_map(|key| all.get(key)).flatten();
+    let lines = lines.filter(|(_, own)| key(own).as_ref() == Some(&name));
+    Some(lines.max_by_key(|(path, _)| *path == ALTERED)?.1)
 }
 
 /// Returns the keys whose lines differ.
@@ -50,29 +72,21 @@ pub(super) fn changed(old: &FileSet, new: &FileSet) -> Keys {
     old.keys().chain(new.keys()).filter(|key| old.get(*key) != new.get(*key)).cloned().collect()
 }
 
-/// Returns `new` with the lines that `old` has for the `keys`. They take the place of the new ones,
-/// which become comments.
-pub(super) fn undo(old: &FileSet, new: &FileSet, keys: &Keys) -> FileSet {
-    let mut result = new.clone();
-    result.directories.extend(old.directories.clone());
-    let (old, paths) = (by_key(old), BTreeSet::from_iter(old.files.keys().chain(new.files.keys())));
-    for path in paths {
+/// Returns `base` with the lines that `other` has for the `keys`, in place of its own.
+pub(super) fn combine(base: &FileSet, other: &FileSet, keys: &Keys) -> FileSet {
+    let mut result = base.clone();
+    result.directories.extend(other.directories.clone());
+    let wanted = by_key(other);
+    for path in BTreeSet::from_iter(base.files.keys().chain(other.files.keys())) {
         let mut missing = BTreeMap::from_iter(keys.iter().map(|key| {
-            let lines = old.get(key).into_iter().flatten().filter(|(file, _)| file == path);
+            let lines = wanted.get(key).into_iter().flatten().filter(|(file, _)| file == path);
             (key, Vec::from_iter(lines.map(|(_, line)| *line)))
         }));
-        let present = new.files.get(path).and_then(Option::as_ref).map_or(&[][..], |own| &own.0);
+        let present = base.files.get(path).and_then(Option::as_ref).map_or(&[][..], |own| &own.0);
         let mut contents = Vec::new();
-        for line in split(present) {
-            match key(line).and_then(|key| missing.get_mut(&key)) {
-                Some(lines) if lines.first() == Some(&line.trim_ascii()) => {
-                    lines.remove(0);
-                    contents.extend(line);
-                }
-                Some(lines) => {
-                    contents.extend([b"# ", line].concat());
-                    append(&mut contents, lines.drain(..));
-                }
+        for (key, line) in with_keys(present) {
+            match key.and_then(|key| missing.get_mut(&key)) {
+                Some(lines) => append(&mut contents, lines.drain(..)),
                 None => contents.extend(line),
             }
         }
@@ -91,23 +105,24 @@ pub(crate) fn append<'a>(contents: &mut Vec<u8>, lines: impl IntoIterator<Item =
     }
 }
 
-/// Returns as much of the `broken` version as `is_valid`, with the rest from the `working` one.
+/// Returns the `working` version with as many changes of the `broken` one as leave it `is_valid`.
+/// It keeps each line that is gone, because that may have been mistyped.
 pub(super) fn salvage(
     working: &FileSet,
     broken: &FileSet,
     is_valid: &dyn Fn(&FileSet) -> Result<bool, PostgresError>,
 ) -> Result<FileSet, PostgresError> {
-    let mut undone = changed(working, broken);
-    let mut best = undo(working, broken, &undone);
-    if best != *working && !is_valid(&best)? {
-        return Ok(working.clone());
-    }
-    let mut untried = vec![Vec::from_iter(undone.clone())];
-    while let Some(mut keys) = untried.pop() {
-        let rest = Keys::from_iter(undone.iter().filter(|key| !keys.contains(key)).cloned());
-        let candidate = undo(working, broken, &rest);
-        if !rest.is_empty() && is_valid(&candidate)? {
-            (undone, best) = (rest, candidate);
+    let (old, new) = (by_key(working), by_key(broken));
+    let mut keys = Vec::from_iter(changed(working, broken));
+    keys.retain(|key| new.get(key).map(Vec::len) >= old.get(key).map(Vec::len));
+    let (mut taken, mut best) = (Keys::new(), working.clone());
+    let mut untried = Vec::from_iter((!keys.is_empty()).then_some(keys));
+    for _ in 0..TRIALS_MAX {
+        let Some(mut keys) = untried.pop() else { break };
+        let more = Keys::from_iter(taken.iter().chain(&keys).cloned());
+        let candidate = combine(working, broken, &more);
+        if is_valid(&candidate)? {
+            (taken, best) = (more, candidate);
         } else if keys.len() > 1 {
             untried.extend([keys.split_off(keys.len() / 2), keys]);
         }
@@ -139,21 +154,44 @@ mod tests {
         by_key(set).into_iter().map(|(key, lines)| (key, last(lines))).collect()
     }
 
+    fn file(text: &str) -> FileSet {
+        let mut set = FileSet::default();
+        set.contents_mut(SETTINGS).extend(text.bytes());
+        set
+    }
+
+    #[test]
+    fn declared_settings_change_together() {
+        let old = file(&format!("a = 1\n{BEGIN}\nb = 1\nc = 1\n{END}\n"));
+        for new in
+            ["a = 1\n".into(), format!("a = 1\n{BEGIN}\nb = 2\n{END}\n")].map(|own| file(&own))
+        {
+            assert_eq!(combine(&new, &old, &changed(&old, &new)), old);
+        }
+    }
+
+    #[test]
+    fn many_mistakes_take_few_trials() {
+        let broken = file(&String::from_iter((0..400).map(|name| format!("s{name} = 0\n"))));
+        let trials = std::cell::Cell::new(0);
+        let is_valid = |_: &FileSet| Ok(trials.replace(trials.get() + 1) > 1000);
+        assert_eq!(salvage(&file(""), &broken, &is_valid).unwrap(), file(""));
+        assert_eq!(trials.get(), TRIALS_MAX);
+    }
+
     proptest! {
         #[test]
-        fn the_result_has_the_values_that_a_reload_leaves(
+        fn each_valid_change_is_taken_and_no_line_is_lost(
             old in prop::collection::vec((any::<bool>(), 0..5_u8, 1..4_u8), 0..8),
-            mut new in prop::collection::vec((any::<bool>(), 0..5_u8, 0..4_u8), 0..8),
+            new in prop::collection::vec((any::<bool>(), 0..5_u8, 0..4_u8), 0..8),
         ) {
-            new.push((true, 0, 0));
             let (old, new) = (version(&old), version(&new));
             let is_valid = |set: &FileSet| Ok(values(set).values().all(|own| !own.ends_with(b"0")));
-            let before = values(&old);
-            let expected = values(&new).into_iter().filter_map(|(key, line)| {
-                let line = if line.ends_with(b"0") { before.get(&key)?.clone() } else { line };
-                Some((key, line))
-            });
-            let expected = BTreeMap::from_iter(expected);
+            let mut expected = values(&old);
+            let count = |set, key: &String| by_key(set).get(key).map(Vec::len);
+            expected.extend(values(&new).into_iter().filter(|(key, line)| {
+                !line.ends_with(b"0") && count(&new, key) >= count(&old, key)
+            }));
             prop_assert_eq!(values(&salvage(&old, &new, &is_valid).unwrap()), expected);
         }
     }
