@@ -18,6 +18,7 @@ use crate::log::Log;
 use crate::lsn::Lsn;
 use crate::membership::Membership;
 use crate::record::Record;
+use crate::rules::{Bug, Rules, Sound};
 use crate::truncation::History;
 
 /// A [`SegmentImage`] without its records, which are stored individually.
@@ -81,6 +82,19 @@ impl SegmentImage {
         records: Vec<Record>,
         aside: Vec<Record>,
     ) -> Result<Self, CorruptImage> {
+        Self::restore_under(Sound, checkpoint, records, aside)
+    }
+
+    /// [`SegmentImage::restore`] under `rules`.
+    ///
+    /// # Errors
+    /// As that.
+    pub fn restore_under<R: Rules>(
+        rules: R,
+        checkpoint: Checkpoint,
+        records: Vec<Record>,
+        aside: Vec<Record>,
+    ) -> Result<Self, CorruptImage> {
         let Checkpoint { group, geometry, history, vdl, base, scl, .. } = checkpoint;
         if !geometry.may_have(group) {
             return Err(CorruptImage::WrongGroup { lsn: Lsn::ZERO });
@@ -119,7 +133,7 @@ impl SegmentImage {
             membership: checkpoint.membership,
             end: checkpoint.end,
             aside,
-            floor: checkpoint.floor,
+            floor: checkpoint.floor.filter(|_| !rules.has(Bug::CheckpointForgetsDamage)),
             vdl,
             log,
         })

@@ -98,6 +98,8 @@ bugs! {
     ChangesEndAtScl [],
     /// A scan for changed pages ends below the base that stands for collected versions.
     ChangesEndBelowBase [39],
+    /// A segment that restarts from a checkpoint forgets that its log was damaged.
+    CheckpointForgetsDamage [75] validated,
     /// A segment discards versions up to its SCL, ignoring the VDL and the GC horizon.
     CollectAboveVdl [23],
     /// A writer's GC horizon passes its holds.
@@ -141,12 +143,16 @@ bugs! {
     /// A recovery enters an era with a write quorum of the newest membership, but not of the
     /// previous one.
     EraEnteredOnNewOnly [] validated,
+    /// Only the last group decides whether a recovery needs a new era.
+    EraOfLastGroup [] validated,
     /// A recovery trusts a membership from an era's first counter, which a rebuild may share.
     EraStartTrusted [] validated,
     /// An expelled reader is registered again at its old read point, below the GC horizon.
     ExpelWithoutRefusal [45],
     /// A writer that filled the history is fenced by a recovery that cannot be installed.
     FencedWhenFull [74],
+    /// A writer's GC horizon stops at the first of its holds, not at the lowest.
+    FirstHoldOnly [47] validated,
     /// A writer's GC horizon passes its readers' read points.
     FloorAheadOfReader [44],
     /// A segment accepts the GC horizon of a fenced writer.
@@ -229,6 +235,8 @@ bugs! {
     MembershipNotFenced [70],
     /// A recovery applies every truncation range that any response reports.
     MergeHistories [5],
+    /// The consistency point nearest to a backtrack's target is that of the last response.
+    NearestOfLastAnswer [58] validated,
     /// A writer takes the next step of a membership change before the last one is settled.
     NextBeforeSettled [38],
     /// After a recovery, a writer may not allocate any LSN.
@@ -340,6 +348,8 @@ bugs! {
     StaleVoterCounted [] validated,
     /// A secondary region takes over in a switchover before it has all writes.
     TakeoverBeforeDrained [60],
+    /// A new member's catch-up target is the group's last record below the VDL, not its PGCL.
+    TargetAtVdl [31, 68] validated,
     /// A recovery that finds a joint membership sets no catch-up target for the joining members.
     TargetLostInRecovery [31, 68],
     /// A new member's catch-up target is computed under the joint quorums.

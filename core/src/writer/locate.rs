@@ -17,7 +17,7 @@ use crate::rules::{Bug, Rules};
 pub(super) struct Locating {
     ticket: Ticket,
     target: Lsn,
-    /// The responses by group. A segment that lacks records refuses, so all responses agree.
+    /// The responses by group. A segment that lacks records refuses, so all have the same end.
     places: Vec<Located>,
 }
 
@@ -126,7 +126,12 @@ impl<R: Rules> Writer<R> {
         let Some(known) = locating.places.get_mut(group.get() as usize) else { return };
         let is_first = known.by.is_empty();
         known.by.insert(from);
-        known.place = Place { tip: place.tip.or(known.place.tip), ..place };
+        // A segment whose base is within a mini-transaction may have collected the consistency
+        // point before that, and reports an earlier one. If the whole quorum has, no backtrack can
+        // reach that one either.
+        let is_last = self.rules.has(Bug::NearestOfLastAnswer);
+        let cpl = if is_last { place.cpl } else { place.cpl.max(known.place.cpl) };
+        known.place = Place { tip: place.tip.or(known.place.tip), cpl, ..place };
         // A write quorum of each group must have all versions at the target. Otherwise no recovery
         // could complete a backtrack, and one that finds an interrupted undo could miss records. An
         // undo that restores none of the group's records needs only the response that shows it.

@@ -215,6 +215,8 @@ impl GroupProgress {
             Lsn::ZERO
         } else if rules.has(Bug::TargetRecomputed) {
             self.membership.quorums().reached(self.scls(), 0)
+        } else if rules.has(Bug::TargetAtVdl) {
+            self.target.max(self.durable)
         } else {
             self.target.max(self.pgcl().lsn())
         };

@@ -95,7 +95,7 @@ pub(super) struct GroupProgress {
     /// The group's last record at or below the VCL.
     complete: Lsn,
     /// The group's last record at or below the VDL: what a segment must hold to serve a read.
-    durable: Lsn,
+    pub(super) durable: Lsn,
 }
 
 impl GroupProgress {
@@ -275,6 +275,9 @@ impl Open {
         };
         let floor = if rules.has(Bug::CollectAheadOfHold) {
             GarbageFloor::unsound(pgmrpl.lsn())
+        } else if rules.has(Bug::FirstHoldOnly) {
+            let first = holds.iter().next().map(|(name, lsn)| Holds::new().with(name, lsn));
+            GarbageFloor::of(pgmrpl, &first.unwrap_or_default())
         } else {
             GarbageFloor::of(pgmrpl, holds)
         };

@@ -291,6 +291,7 @@ impl<R: Rules> Writer<R> {
             let all = group.answers();
             let (membership, voters) = sealed
                 .unwrap_or_else(|| (newest(self.rules, &group.known, &all), SegmentSet::EMPTY));
+            needs_new_era &= !self.rules.has(Bug::EraOfLastGroup);
             needs_new_era |= era::needs_new_era(self.rules, self.epoch, &membership, voters, &all);
             let voting = all.iter().filter(|(position, _)| voters.contains(*position));
             answers.extend(voting.filter_map(|(_, answer)| Some((id, (*answer)?))));
