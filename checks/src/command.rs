@@ -27,6 +27,7 @@ use crate::{evidence, expected, explore, kill, live, pitfalls, plane, refinement
 
 mod bounds;
 mod counterexample;
+mod random;
 
 use bounds::{BoundFlags, DEFAULT_CONFIGURATION};
 use counterexample::{run_mutant, run_replay};
@@ -67,6 +68,11 @@ enum Command {
     ///
     /// Exits with 0 if all checks pass and 1 otherwise.
     Plane(plane::Plane),
+    /// Take random walks through large configurations that mix all features.
+    ///
+    /// Each seed selects its own bounds, apart from those that you set. A violation is shrunk to a
+    /// short counterexample. Exits with 0 if there is none, and 1 otherwise.
+    Random(random::Random),
     /// Check that each step of the core is a sequence of proved actions, with no other property.
     ///
     /// Without arguments, verifies that this alone detects the seeded bugs within the proof's
@@ -166,7 +172,7 @@ struct Replay {
 #[command(
     group = ArgGroup::new("counterexample")
         .arg("mutant")
-        .args(bounds::FLAGS)
+        .args(bounds::flags())
         .multiple(true)
 )]
 struct Run {
@@ -175,7 +181,7 @@ struct Run {
     names: Vec<Subject>,
     /// The tier to run if no configuration is named; the full tier includes the quick tier
     #[arg(long, default_value = "quick", conflicts_with_all = ["mutant", "names"])]
-    #[arg(conflicts_with_all = bounds::FLAGS)]
+    #[arg(conflicts_with_all = bounds::flags())]
     tier: TierName,
     /// Print one JSON object per configuration; with --mutant, print the counterexample as JSON
     #[arg(long)]
@@ -191,14 +197,14 @@ struct Run {
     svg: Option<PathBuf>,
     /// Number of configurations to explore in parallel [default: the number of cores]
     #[arg(long, value_parser = parse_jobs, conflicts_with = "mutant")]
-    #[arg(conflicts_with_all = bounds::FLAGS)]
+    #[arg(conflicts_with_all = bounds::flags())]
     jobs: Option<NonZeroUsize>,
     /// Seed for state fingerprints; different seeds have independent hash collisions
     #[arg(long, default_value_t = 0)]
     seed: u64,
     /// Append results to this file and skip configurations that it already covers for the same
     /// sources and seed
-    #[arg(long, value_name = "FILE", conflicts_with = "mutant", conflicts_with_all = bounds::FLAGS)]
+    #[arg(long, value_name = "FILE", conflicts_with = "mutant", conflicts_with_all = bounds::flags())]
     resume: Option<PathBuf>,
     /// Stop a search as incomplete once it uses this much memory, such as 4GB; applies to each job
     /// [default: with bounds, half of the available memory; otherwise no limit]
@@ -271,6 +277,7 @@ impl Check {
             Command::Live(arguments) => live::command::run(&arguments),
             Command::List(list) => run_list(&list),
             Command::Plane(arguments) => arguments.report(arguments.rows()),
+            Command::Random(arguments) => arguments.run(),
             Command::Refinement(arguments) => arguments.run(),
             Command::Replay(replay) => run_replay(&replay),
             Command::Run(run) if !run.bounds.is_empty() => bounds::run(&run),

@@ -18,6 +18,7 @@ pub mod pitfalls;
 mod plane;
 mod progress;
 pub mod provenance;
+pub mod random;
 mod refinement;
 mod resumed;
 pub mod run;

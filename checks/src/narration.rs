@@ -13,8 +13,8 @@ use quorate_core::message::{Peer, ToSegment, ToWriter};
 use quorate_core::record::{Change, Payload};
 use quorate_core::rules::Bug;
 use quorate_core::rules::Rules;
-use quorate_core::segment::Segment;
 use quorate_core::writer::{PhaseName, Writer};
+use quorate_models::Node;
 use quorate_models::configuration::Granularity;
 use quorate_models::step::Action;
 use quorate_models::world::{State, World};
@@ -127,6 +127,9 @@ pub fn headline<R: Rules>(world: &World<R>, state: &State, action: Action) -> St
         Action::Backtrack { writer: by, target } => {
             format!("the next writer starts, backtracking to {target} of {}", writer(by))
         }
+        Action::Checkpoint { group, position } => {
+            format!("{} writes a checkpoint", name(group, position))
+        }
         Action::Collect { group, position } => {
             format!("{} discards old versions", name(group, position))
         }
@@ -154,10 +157,11 @@ pub fn headline<R: Rules>(world: &World<R>, state: &State, action: Action) -> St
         Action::Resend { writer: from, group, position } => {
             format!("{} retransmits to {}", writer(from), name(group, position))
         }
-        Action::Step { writer: by, step } => {
+        Action::Step { writer: by, group, step } => {
             let steps = world.configuration().steps;
             let step = steps.get(usize::from(step)).map_or_else(String::new, step_name);
-            format!("{} starts a membership step: {step}", writer(by))
+            let place = if group > 0 { format!(" in group {group}") } else { String::new() };
+            format!("{} starts a membership step{place}: {step}", writer(by))
         }
         Action::Sync { group, position, index } => {
             format!("{} syncs write {index}", name(group, position))
@@ -250,6 +254,11 @@ impl<R: Rules> Narrator<'_, R> {
                 let from = Peer::Segment(at);
                 self.give(group, position, SegmentInput::Receive { from, message });
             }
+            Action::Checkpoint { group, position } => {
+                if let Some((_, _, at)) = place(group, position) {
+                    self.note(at, "moves old records to its page store".to_owned(), Tone::Plain);
+                }
+            }
             Action::Collect { group, position } => {
                 self.give(group, position, SegmentInput::Collect);
             }
@@ -287,10 +296,10 @@ impl<R: Rules> Narrator<'_, R> {
                     self.note(at, "loses its disk".to_owned(), Tone::No);
                 }
             }
-            Action::Step { writer, step } => {
+            Action::Step { writer, group, step } => {
                 let steps = self.world.configuration().steps;
                 if let Some(step) = steps.get(usize::from(step)) {
-                    let (group, step) = (PgId::new(0), *step);
+                    let (group, step) = (PgId::new(group.into()), *step);
                     self.command(writer, WriterInput::Step { group, step });
                 }
             }
@@ -367,7 +376,7 @@ impl<R: Rules> Narrator<'_, R> {
 
     fn step_segment(
         &mut self,
-        segment: &mut Segment<R>,
+        segment: &mut Node<R>,
         at: Party,
         input: SegmentInput,
     ) -> Vec<SegmentEffect> {
@@ -421,12 +430,8 @@ impl<R: Rules> Narrator<'_, R> {
 
     fn recover(&mut self) {
         let number = u8::try_from(self.writers.len()).unwrap_or(u8::MAX);
-        let configuration = self.world.configuration();
-        let epoch = configuration.epoch(number);
         let mut effects = Vec::new();
-        let rules = self.world.rules();
-        let writer = Writer::open_under(rules, epoch, configuration.geometry(), &mut effects);
-        // A forced rebuild starts with the same seals.
+        let writer = self.world.recovery(number, &mut effects);
         let lost = self.world.declared_lost(number).map(|lost| {
             let lost: Vec<String> = lost.iter().map(|position| position.to_string()).collect();
             format!("with {} declared lost, ", lost.join(","))
@@ -542,7 +547,7 @@ impl<R: Rules> Narrator<'_, R> {
 }
 
 /// Returns the message that a segment sends to another one when it gets `input`.
-fn send<R: Rules>(mut segment: Segment<R>, input: SegmentInput) -> Option<ToSegment> {
+fn send<R: Rules>(mut segment: Node<R>, input: SegmentInput) -> Option<ToSegment> {
     let mut effects = Vec::new();
     segment.step(input, &mut effects);
     effects.into_iter().find_map(|effect| match effect {

@@ -451,6 +451,7 @@ fn carried<R: Rules>(world: &World<R>, state: &State, action: Action) -> Option<
         }
         Action::Ask { .. }
         | Action::Backtrack { .. }
+        | Action::Checkpoint { .. }
         | Action::Collect { .. }
         | Action::Crash { .. }
         | Action::Damage { .. }

@@ -7,7 +7,7 @@ use quorate_core::message::SealAnswer;
 use quorate_core::record::Record;
 use quorate_core::recovery::{Choice, choose_under};
 use quorate_core::rules::Rules;
-use quorate_core::segment::Segment;
+use quorate_models::Node;
 use quorate_models::invariant::Property;
 use quorate_models::invariant::reads::read;
 use quorate_models::volume_spec::{Flaw, Volume};
@@ -161,7 +161,7 @@ fn log_of(volume: &Volume, choice: &Choice) -> Option<Vec<Record>> {
 fn segments<'a, R: Rules>(
     world: &'a World<R>,
     state: &'a State,
-) -> impl Iterator<Item = (String, &'a Segment<R>)> {
+) -> impl Iterator<Item = (String, &'a Node<R>)> {
     let names = Names::of(world.configuration());
     world.configuration().groups().flat_map(move |group| {
         Position::first(world.configuration().members()).filter_map(move |position| {

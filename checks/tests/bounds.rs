@@ -10,7 +10,8 @@ use stateright::Model;
 /// A value that is accepted must not overrun the model's arrays, or invalidate a script.
 #[test]
 fn every_accepted_value_starts_a_model() {
-    let choices = || Bound::ALL.into_iter().flat_map(|bound| (0..=9).map(move |to| (bound, to)));
+    let choices =
+        || Bound::ALL.iter().copied().flat_map(|bound| (0..=9).map(move |to| (bound, to)));
     for base in ALL {
         for (bound, value) in choices() {
             let Ok(derived) = derive(base, &Bounds::from([(bound, value)])) else { continue };
@@ -25,7 +26,7 @@ fn every_accepted_value_starts_a_model() {
 
 #[test]
 fn malformed_names_do_not_resolve() {
-    for suffix in ["+", "+epochs", "+epochs=9", "+epochs=x", "+colour=1"] {
+    for suffix in ["+", "+epochs", "+epochs=11", "+epochs=x", "+colour=1"] {
         assert!(resolve(&format!("zombie-e2r2{suffix}")).is_none(), "{suffix}");
     }
 }

@@ -4,4 +4,5 @@ mod bounds;
 mod counterexample;
 mod explorer;
 mod fusing;
+mod random;
 mod tla;

@@ -32,6 +32,13 @@ pub enum Action {
         /// The target LSN.
         target: u8,
     },
+    /// A node moves old records from a segment's memory to its page store.
+    Checkpoint {
+        /// Group of the segment.
+        group: u8,
+        /// Position of the segment.
+        position: u8,
+    },
     /// A segment collects garbage up to its GC horizon.
     Collect {
         /// Group of the segment.
@@ -115,6 +122,9 @@ pub enum Action {
     Step {
         /// The writer.
         writer: u8,
+        /// The group.
+        #[serde(default, skip_serializing_if = "is_first")]
+        group: u8,
         /// The index into the configuration's membership steps.
         step: u8,
     },
@@ -136,6 +146,10 @@ pub enum Action {
     },
 }
 
+const fn is_first(group: &u8) -> bool {
+    *group == 0
+}
+
 impl fmt::Display for Action {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         let name = |position: u8| {
@@ -153,6 +167,9 @@ impl fmt::Display for Action {
                     "the next writer starts, backtracking to {target} as located by writer {}",
                     nth(writer)
                 )
+            }
+            Self::Checkpoint { group, position } => {
+                write!(out, "g{group}{} writes a checkpoint", name(position))
             }
             Self::Collect { group, position } => {
                 write!(out, "g{group}{} discards old versions", name(position))
@@ -186,7 +203,9 @@ impl fmt::Display for Action {
             Self::Resend { writer, group, position } => {
                 write!(out, "writer {} retransmits to g{group}{}", nth(writer), name(position))
             }
-            Self::Step { writer, step } => write!(out, "writer {} takes step {step}", nth(writer)),
+            Self::Step { writer, group, step } => {
+                write!(out, "writer {} takes step {step} in g{group}", nth(writer))
+            }
             Self::Sync { group, position, index } => {
                 write!(out, "write {index} of g{group}{} is durable", name(position))
             }

@@ -1,8 +1,8 @@
 //! Backtracks: recoveries that open at a chosen point of the log instead of its end.
 
-use quorate_core::effect::{Report, SegmentInput, WriterEffect, WriterInput};
+use quorate_core::effect::{CommandRefusal, Report, SegmentInput, WriterEffect, WriterInput};
 use quorate_core::epoch::VolumeEpoch;
-use quorate_core::id::Ticket;
+use quorate_core::id::{PgId, Position, SegmentSet, Ticket};
 use quorate_core::lsn::Lsn;
 use quorate_core::message::{Peer, SealAnswer, ToWriter};
 use quorate_core::recovery::Backtrack;
@@ -128,6 +128,25 @@ impl<R: Rules> World<R> {
         Ok(Some((machine, effects)))
     }
 
+    /// Returns whether a backtrack to `nearest` in place of `target` can succeed, and would undo a
+    /// mini-transaction that ends between them.
+    fn skips_a_commit(&self, state: &State, writer: &Writer<R>, nearest: Lsn, target: Lsn) -> bool {
+        let own = self.volumes.get(state.volume).epochs.get(self.number_of(writer.epoch()));
+        let mut points = own.into_iter().flat_map(|own| &own.log).filter(|record| record.cpl);
+        let can_reach = |group: PgId| {
+            let mut keeping = SegmentSet::EMPTY;
+            for position in Position::first(self.members()) {
+                let segment = self.segment(state, group, position);
+                if segment.is_some_and(|own| own.durable().base() <= nearest) {
+                    keeping.insert(position);
+                }
+            }
+            writer.membership(group).is_some_and(|own| own.quorums().writes(keeping, 0))
+        };
+        points.any(|record| nearest < record.lsn && record.lsn <= target)
+            && writer.geometry().groups().all(can_reach)
+    }
+
     /// Makes `writer` locate `target` and returns its result. All segments that respond must agree.
     pub(crate) fn locate(
         &self,
@@ -143,7 +162,7 @@ impl<R: Rules> World<R> {
                 continue;
             };
             let from = Peer::Writer(writer.epoch());
-            let mut first = None;
+            let (mut first, mut base) = (None, Lsn::ZERO);
             for position in 0..self.members() {
                 let index = self.slot_index(group.get() as usize, position);
                 let mut segment = self.slot(state, index).slot.segment.clone();
@@ -152,11 +171,20 @@ impl<R: Rules> World<R> {
                 let located = answers.into_iter().map(|(_, answer)| answer);
                 for message in located.filter(|it| matches!(it, ToWriter::Located { .. })) {
                     let from = position_of(u8::try_from(position).unwrap_or(u8::MAX));
-                    if !agree(first.get_or_insert_with(|| message.clone()), &message) {
+                    base = base.max(segment.durable().base());
+                    if !agree(first.get_or_insert_with(|| message.clone()), &message, base) {
                         return Err(Flaw::NotAPrefix);
                     }
                     writer.step(WriterInput::Receive { group, from, message }, &mut effects);
                 }
+            }
+        }
+        for effect in &effects {
+            if let WriterEffect::Report(Report::Refused(CommandRefusal::NotConsistent { nearest })) =
+                effect
+                && self.skips_a_commit(state, writer, *nearest, target)
+            {
+                return Err(Flaw::Lost);
             }
         }
         Ok(effects.into_iter().find_map(|effect| match effect {
@@ -169,11 +197,11 @@ impl<R: Rules> World<R> {
 }
 
 /// Returns whether two responses agree about the log. They may differ in what they know of the
-/// abandoned branch.
-fn agree(one: &ToWriter, other: &ToWriter) -> bool {
+/// abandoned branch, and in the consistency points that they have collected below a `base`.
+fn agree(one: &ToWriter, other: &ToWriter, base: Lsn) -> bool {
     match (one, other) {
         (ToWriter::Located { place: one, .. }, ToWriter::Located { place: other, .. }) => {
-            one.end == other.end && one.cpl == other.cpl
+            one.end == other.end && (one.cpl == other.cpl || one.cpl.max(other.cpl) < base)
         }
         (_, _) => false,
     }

@@ -13,6 +13,7 @@ pub(crate) mod global;
 mod growth;
 mod histories;
 mod list;
+mod pairs;
 mod readers;
 mod rebuilds;
 mod replacements;
@@ -20,6 +21,10 @@ mod scripts;
 mod splits;
 
 pub use list::ALL;
+pub(crate) use pairs::MIXED;
+pub(crate) use scripts::{replace_by, steps_to_finish};
+
+use crate::feature::Feature;
 
 /// The role of a segment that is unreachable once the script has run. The safety properties still
 /// include the read quorums that it would join if it returned.
@@ -56,6 +61,21 @@ pub enum Scripted {
         writer: u8,
         /// The segments.
         to: u8,
+    },
+    /// The next writer starts, and backtracks to a point that the newest one locates.
+    Backtrack {
+        /// The LSN of that point.
+        target: u8,
+    },
+    /// These segments collect garbage.
+    Collect {
+        /// The segments.
+        on: u8,
+    },
+    /// These segments of every group get all that the newest writer sends, until it sends no more.
+    Settle {
+        /// The segments.
+        on: u8,
     },
     /// The writer's newest install reaches these segments.
     Install {
@@ -144,6 +164,14 @@ pub struct Configuration {
     pub allocation_max: u64,
     /// The maximum number of ranges in a history. The first writer uses one.
     pub history_ranges_max: u32,
+    /// The number of ranges to which each recovery cuts the history, or zero for no cuts.
+    pub kept_ranges: u8,
+    /// The most records in one message.
+    pub batch: u8,
+    /// Whether nodes release old records to a page store, and stage those of a base transfer.
+    pub checkpoints: bool,
+    /// The features of which each pair must show in one state.
+    pub features: &'static [Feature],
     /// The maximum total number of segment crashes.
     pub crashes: u8,
     /// The maximum total number of log corruptions.
@@ -170,7 +198,7 @@ pub struct Configuration {
     pub expels: u8,
     /// Whether writers advance the GC horizon and segments collect garbage below it.
     pub collect: bool,
-    /// A permanent hold at this LSN.
+    /// The LSN of the lowest of three permanent holds.
     pub hold: Option<u64>,
     /// Whether all recoveries use one counter and differ in their instance only.
     pub one_counter: bool,
@@ -183,6 +211,8 @@ pub struct Configuration {
     pub joining: usize,
     /// Steps of a membership change to choose from.
     pub steps: &'static [Step],
+    /// The number of leading groups in which those can be taken.
+    pub changing_groups: u8,
     /// The number of leading entries of `steps` that only the script may take.
     pub steps_scripted: u8,
     /// The maximum total number of membership steps.
@@ -190,10 +220,16 @@ pub struct Configuration {
     /// The maximum total number of lost disks.
     pub losses: u8,
     /// The segments whose original disks an operator declares permanently lost, as a bit mask by
-    /// position. The `forced_writers` writers after the first are forced to open without them.
+    /// position.
     pub forced: u8,
+    /// The number of leading groups that have lost those disks.
+    pub forced_groups: u8,
+    /// The number of the first writer that is forced to open without them, from zero.
+    pub first_forced: u8,
     /// How many writers are forced to open.
     pub forced_writers: u8,
+    /// Whether the first of those is an ordinary writer instead, with the next one's epoch counter.
+    pub forced_tie: bool,
     /// A role for each position. Only segments with the same role are treated alike by every
     /// reachable membership. If empty, all segments are.
     pub roles: &'static [u8],
@@ -220,6 +256,14 @@ impl Configuration {
         mtrs: &[&[0]],
         allocation_max: 2,
         history_ranges_max: 16,
+        kept_ranges: 0,
+        batch: 1,
+        checkpoints: false,
+        features: &[],
+        changing_groups: 1,
+        forced_groups: 1,
+        first_forced: 1,
+        forced_tie: false,
         crashes: 0,
         damages: 0,
         backtracks: 0,
@@ -269,7 +313,7 @@ impl Configuration {
     #[must_use]
     pub fn geometry(&self) -> VolumeGeometry {
         // The core requires room for one whole batch.
-        let batch = u32::from(crate::bounds::batch(self.name));
+        let batch = u32::from(self.batch);
         let limits = Limits {
             allocation_max: self.allocation_max.max(u64::from(batch)),
             batch_records_max: batch,
@@ -315,8 +359,11 @@ impl Configuration {
     /// Returns the holds that every writer receives when it opens.
     #[must_use]
     pub fn holds(&self) -> Holds {
-        let held = self.hold.map(|lsn| Holds::new().with(HoldName::Backtrack, Lsn::new(lsn)));
-        held.unwrap_or_default()
+        // The lowest is neither the first nor the last by name.
+        self.hold.map_or_default(|lsn| {
+            let holds = Holds::new().with(HoldName::Archive, Lsn::new(lsn + 1));
+            holds.with(HoldName::Backtrack, Lsn::new(lsn)).with(HoldName::Writer, Lsn::new(lsn + 2))
+        })
     }
 
     /// Returns the number of the writer with this epoch.

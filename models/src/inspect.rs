@@ -11,10 +11,10 @@ use quorate_core::message::{SealAnswer, ToReader, ToSegment, ToWriter};
 use quorate_core::reader::Reader;
 use quorate_core::recovery::{Answers, added};
 use quorate_core::rules::Rules;
-use quorate_core::segment::Segment;
 use quorate_core::writer::Writer;
 use stateright::Model;
 
+use crate::node::Node;
 use crate::step::{Action, ReaderStep};
 use crate::volume_spec::{Flaw, Volume};
 use crate::world::{MEMBERS, Slot, State, World};
@@ -42,7 +42,7 @@ impl<R: Rules> World<R> {
 
     /// Returns the segment at `position` of `group`.
     #[must_use]
-    pub fn segment(&self, state: &State, group: PgId, position: Position) -> Option<&Segment<R>> {
+    pub fn segment(&self, state: &State, group: PgId, position: Position) -> Option<&Node<R>> {
         self.place(state, group, position).map(|slot| &slot.segment)
     }
 
@@ -166,6 +166,9 @@ impl<R: Rules> World<R> {
         Some(match action {
             Action::Answer { group, position, index } => {
                 Action::Answer { group, position: first(group, position)?, index }
+            }
+            Action::Checkpoint { group, position } => {
+                Action::Checkpoint { group, position: first(group, position)? }
             }
             Action::Collect { group, position } => {
                 Action::Collect { group, position: first(group, position)? }

@@ -12,6 +12,7 @@ use quorate_core::recovery::{Choice, choose_under};
 use quorate_core::rules::Rules;
 
 use crate::intern::combine;
+use crate::node::restored;
 use crate::volume_spec::{Flaw, Volume};
 use crate::witness::{Witness, Witnesses};
 use crate::world::{MEMBERS, NO_VOTE, Slot, State, World};
@@ -117,6 +118,9 @@ pub(crate) fn broken<R: Rules>(world: &World<R>, state: &State) -> Option<Proper
         return Some(Property::of_flaw(flaw));
     }
     world.witness_changes(state);
+    if !world.configuration.features.is_empty() {
+        world.witness_pairs(state);
+    }
     let of_slots = (0..world.slots_count()).find_map(|index| world.slot(state, index).broken);
     let kept = || (!garbage::is_kept(world, state)).then_some(Property::Garbage);
     of_slots
@@ -151,7 +155,8 @@ pub(crate) fn of_slot<R: Rules>(
     if !openable::holds(&slot.segment) {
         return Some(Property::Openable);
     }
-    (!completeness::holds(image)).then_some(Property::Completeness)
+    let is_restored = || !rules.is_strict() || restored(rules, image).as_ref() == Some(image);
+    (!completeness::holds(image) || !is_restored()).then_some(Property::Completeness)
 }
 
 /// Evaluates the properties about what a recovery would find, once for each distinct set of

@@ -18,23 +18,23 @@ use quorate_core::record::Record;
 use quorate_core::refusal::Refusal;
 use quorate_core::rules::Bug;
 use quorate_core::rules::Rules;
-use quorate_core::segment::Segment;
 use quorate_core::writer::PhaseName;
 use quorate_refinement::Stopovers;
 
 use crate::configuration::Granularity;
 use crate::intern::hash_of;
+use crate::node::Node;
 use crate::step::position_of;
 use crate::volume_spec::Event;
 use crate::witness::Witness;
-use crate::world::{Disk, Slot, SlotOutcome, World, WriterOutcome};
+use crate::world::{Disk, Sent, Slot, SlotOutcome, World, WriterOutcome};
 
 impl<R: Rules> World<R> {
     /// Runs a segment on a perfect disk, where every write is durable at once. Returns its messages
     /// to writers, with their epochs, and to segments.
     pub(crate) fn run_segment(
         &self,
-        segment: &mut Segment<R>,
+        segment: &mut Node<R>,
         input: SegmentInput,
     ) -> (Vec<(VolumeEpoch, ToWriter)>, Vec<ToSegment>) {
         let mut inputs = VecDeque::from([input]);
@@ -63,7 +63,7 @@ impl<R: Rules> World<R> {
 
     /// Feeds an input to `slot` and runs it for one step at this configuration's granularity.
     fn step_slot(&self, mut slot: Slot<R>, input: SegmentInput) -> SlotOutcome {
-        let before = slot.segment.durable().clone();
+        let before = slot.segment.whole().into_owned();
         let stopovers = Stopovers::of(self.rules, &slot.segment);
         let is_durable = matches!(input, SegmentInput::Durable(_));
         let answers = if self.configuration.granularity == Granularity::Fused {
@@ -89,7 +89,7 @@ impl<R: Rules> World<R> {
         };
         self.witness_slot(&before, &slot, &answers);
         let sent = answers.iter().map(|(_, message)| message);
-        let step = self.segment_step(&stopovers, slot.segment.durable(), sent);
+        let step = self.segment_step(&stopovers, &slot.segment, sent, false);
         let mut at_once = answers;
         if self.configuration.granularity == Granularity::Split {
             // Delaying a response that needed no durable write is equivalent to delaying its
@@ -106,12 +106,28 @@ impl<R: Rules> World<R> {
         SlotOutcome { slot: self.intern_slot(slot), replies: self.replies.intern(replies), step }
     }
 
-    /// Restarts the segment of `slot` with `image`.
-    fn restart(&self, mut slot: Slot<R>, image: SegmentImage) -> SlotOutcome {
-        let step = self.segment_step(&Stopovers::of(self.rules, &slot.segment), &image, []);
-        slot.disk = slot.disk.map(|_| Disk { image: image.clone(), writes: Vec::new() });
-        slot.segment = Segment::recover_under(self.rules, image);
+    /// Replaces the segment of `slot` by the one that has `started`.
+    fn restart(&self, mut slot: Slot<R>, started: Node<R>, is_damaged: bool) -> SlotOutcome {
+        let stopovers = Stopovers::of(self.rules, &slot.segment);
+        let step = self.segment_step(&stopovers, &started, [], is_damaged);
+        slot.disk =
+            slot.disk.map(|_| Disk { image: started.durable().clone(), writes: Vec::new() });
+        slot.segment = started;
         SlotOutcome { slot: self.intern_slot(slot), replies: 0, step }
+    }
+
+    pub(crate) fn node(&self, image: SegmentImage) -> Node<R> {
+        Node::new(self.rules, image, self.configuration.checkpoints)
+    }
+
+    pub(crate) fn checkpoint(&self, slot: u32) -> SlotOutcome {
+        self.memos.local.get_or(u64::from(slot) << 32 | 10, || {
+            let mut slot = self.slots.get(slot).slot.clone();
+            slot.segment.checkpoint();
+            self.witnesses.saw_if(slot.segment.has_released(), Witness::Released);
+            let step = self.segment_step(&Stopovers::default(), &slot.segment, [], false);
+            SlotOutcome { slot: self.intern_slot(slot), replies: 0, step }
+        })
     }
 
     fn sort_outbox(&self, slot: &mut Slot<R>) {
@@ -125,8 +141,11 @@ impl<R: Rules> World<R> {
         slot: &Slot<R>,
         answers: &[(VolumeEpoch, ToWriter)],
     ) {
-        let after = slot.segment.durable();
+        let after = slot.segment.whole();
         let saw = &self.witnesses;
+        saw.saw_if(slot.segment.has_staged(), Witness::Staged);
+        let has_released = slot.segment.has_released();
+        saw.saw_if(has_released && after.base() > before.scl().lsn(), Witness::StagedBaseTaken);
         let has_base = after.base() > before.base();
         let has_less = after.records().len() < before.records().len();
         saw.saw_if(has_less && !has_base, Witness::Dropped);
@@ -246,6 +265,24 @@ impl<R: Rules> World<R> {
         let was = machine.phase();
         let was_open = was == PhaseName::Open;
         let step = self.run_writer(&mut machine, input, &mut effects);
+        let phase = machine.phase();
+        let is_lost = |sent: &Sent| match sent.message {
+            // Apart from confirmations, a fenced writer's messages can still arrive.
+            ToSegment::Confirm(_) => phase == PhaseName::Fenced,
+            ToSegment::Seal(_) => self.configuration.seals_stop && phase != PhaseName::Sealing,
+            ToSegment::Append(_)
+            | ToSegment::Behind { .. }
+            | ToSegment::Install(_)
+            | ToSegment::Locate(_)
+            | ToSegment::Pull(_)
+            | ToSegment::Pulled(_)
+            | ToSegment::Read(_) => false,
+        };
+        // Every writer gets every response, and ignores most.
+        let is_idle = effects.is_empty() && question.is_none() && machine == node.machine;
+        if is_idle && !node.sent.iter().any(is_lost) {
+            return WriterOutcome { writer, events: 0, step };
+        }
         if was == PhaseName::Sealing && machine.phase() != was {
             let first = machine.membership(PgId::new(0));
             let has_found = machine.geometry().added() > Added::NONE;
@@ -295,14 +332,7 @@ impl<R: Rules> World<R> {
         }
         let has_grown = machine.history().is_some_and(|history| history.ranges().len() > 2);
         self.witnesses.saw_if(has_grown, Witness::HistoryGrew);
-        let mut sent = node.sent.clone();
-        if machine.phase() == PhaseName::Fenced {
-            // Apart from confirmations, a fenced writer's messages can still arrive.
-            sent.retain(|sent| !matches!(sent.message, ToSegment::Confirm(_)));
-        }
-        if self.configuration.seals_stop && machine.phase() != PhaseName::Sealing {
-            sent.retain(|sent| !matches!(sent.message, ToSegment::Seal(_)));
-        }
+        let sent = node.sent.iter().filter(|sent| !is_lost(sent)).cloned().collect();
         let writer = self.intern_writer(machine, sent, node.stream.clone(), &effects);
         let events = if events.is_empty() { 0 } else { self.events.intern((number, events)) };
         WriterOutcome { writer, events, step }
@@ -393,8 +423,8 @@ impl<R: Rules> World<R> {
             // An inconsistent image would stop a real segment. Here the segment keeps the writes
             // that it could apply.
             let _ = disk.image.replay_under(self.rules, log);
-            let image = disk.image.clone();
-            self.restart(slot, image)
+            let started = slot.segment.after_crash(self.rules, disk.image.clone());
+            self.restart(slot, started, false)
         })
     }
 
@@ -404,7 +434,7 @@ impl<R: Rules> World<R> {
             let mut slot = self.slots.get(slot).slot.clone();
             let image = slot.segment.durable().lost(self.rules);
             slot.inbox.clear();
-            self.restart(slot, image)
+            self.restart(slot, self.node(image), false)
         })
     }
 
@@ -416,7 +446,7 @@ impl<R: Rules> World<R> {
         let key = u64::from(slot) << 32 | name << 8 | 7;
         self.memos.local.get_or(key, || {
             let slot = self.slots.get(slot).slot.clone();
-            let image = slot.segment.durable();
+            let image = &slot.segment.whole().into_owned();
             let floor = (!self.rules.has(Bug::DiskRolledBack)).then(|| Floor::of(image));
             // The log header with the segment's identity is intact, or the segment could not
             // restart.
@@ -456,7 +486,7 @@ impl<R: Rules> World<R> {
             }
             let mark = SegmentWrite { floor, ..SegmentWrite::default() };
             let _ = rest.apply_under(self.rules, &mark);
-            self.restart(slot, rest)
+            self.restart(slot, self.node(rest), true)
         })
     }
 
@@ -513,7 +543,7 @@ pub(crate) fn from_segment(message: ToSegment) -> SegmentInput {
     SegmentInput::Receive { from: Peer::Segment(position_of(0)), message }
 }
 
-pub(crate) fn request_of<R: Rules>(segment: &Segment<R>) -> Option<ToSegment> {
+pub(crate) fn request_of<R: Rules>(segment: &Node<R>) -> Option<ToSegment> {
     let mut effects = Vec::new();
     segment.clone().step(SegmentInput::Pull { from: position_of(0) }, &mut effects);
     effects.into_iter().find_map(|effect| match effect {

@@ -23,14 +23,15 @@ impl<R: Rules> World<R> {
         (!lost.is_empty() && self.rules.has(Bug::ForcedOnBothSides)).then(|| members.without(lost))
     }
 
-    /// Returns a writer that is forced to open without the first group's `lost` disks.
+    /// Returns a writer that is forced to open without the `lost` disks of the first groups.
     pub(crate) fn open_forced(
         &self,
         epoch: VolumeEpoch,
         lost: SegmentSet,
         effects: &mut Vec<WriterEffect>,
     ) -> Writer<R> {
-        let groups = [(Membership::genesis(self.configuration.quorums), lost)];
+        let group = (Membership::genesis(self.configuration.quorums), lost);
+        let groups = vec![group; self.configuration.forced_groups.into()];
         Writer::open_forced(self.rules, epoch, self.configuration.geometry(), &groups, effects)
     }
 

@@ -102,10 +102,10 @@ impl<R: Rules> World<R> {
     /// Sends the holds to a writer that has just opened, which allows its GC horizon to advance.
     pub(crate) fn tell_holds(&self, machine: &mut Writer<R>) {
         let Configuration { collect, backtracks, epochs, .. } = self.configuration;
-        // A writer between the first and the last stays in its grace period, so that it can locate
-        // a point that an earlier one has let some segments collect.
+        // Every second writer, except the last, stays in its grace period, so that it can locate a
+        // point that an earlier one has let some segments collect.
         let number = self.number_of(machine.epoch());
-        let is_in_grace = backtracks > 0 && number > 0 && number + 1 < usize::from(epochs);
+        let is_in_grace = backtracks > 0 && number % 2 == 1 && number + 1 < usize::from(epochs);
         if collect && !is_in_grace {
             let holds = self.configuration.holds();
             machine.step(WriterInput::Hold { holds }, &mut Vec::new());

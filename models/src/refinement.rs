@@ -15,6 +15,7 @@ use quorate_refinement::{
 
 use crate::configuration::Configuration;
 use crate::intern::{Arena, Memo};
+use crate::node::Node;
 use crate::world::{SLOTS, State, WRITERS, World};
 
 /// The most disks at one position.
@@ -60,8 +61,8 @@ pub(crate) struct Refinement {
     shared: Arena<Shared>,
     segments: Arena<SegmentState>,
     inboxes: Arena<Inbox>,
-    /// The states that a segment passes through, and what it sends.
-    segment_steps: Arena<(Vec<SegmentImage>, Vec<ToWriter>)>,
+    /// The states that a segment passes through, what it sends, and whether it was damaged.
+    segment_steps: Arena<(Vec<SegmentImage>, Vec<ToWriter>, bool)>,
     received: Arena<Option<Received>>,
     outputs: Arena<Option<WriterOutput>>,
     violations: Arena<Violation>,
@@ -131,13 +132,15 @@ impl<R: Rules> World<R> {
     pub(crate) fn segment_step<'a>(
         &self,
         stopovers: &Stopovers,
-        image: &SegmentImage,
+        node: &Node<R>,
         sent: impl IntoIterator<Item = &'a ToWriter>,
+        is_damaged: bool,
     ) -> u32 {
         let Some(refinement) = &self.refinement else { return 0 };
         let is_seen = |it: &&ToWriter| matches!(it, ToWriter::Ack { .. } | ToWriter::Sealed { .. });
         let sent = sent.into_iter().filter(is_seen).cloned().collect();
-        refinement.segment_steps.intern((stopovers.up_to(image).cloned().collect(), sent))
+        let images = stopovers.up_to(node.durable()).map(|own| node.completed(own).into_owned());
+        refinement.segment_steps.intern((images.collect(), sent, is_damaged))
     }
 
     /// Runs a step of `writer`, and interns what the proof sees of it.
@@ -176,9 +179,9 @@ impl<R: Rules> World<R> {
         };
         let after = all.after_segment.get_or(pack([before.shared, *own, step]), || {
             let mut segment = all.segments.get(*own).clone();
-            let (images, sent) = all.segment_steps.get(step);
+            let (images, sent, is_damaged) = all.segment_steps.get(step);
             let context = (&all.universe, all.shared.get(before.shared));
-            let checked = segment.step(context, images.iter(), &|_| false, sent);
+            let checked = segment.step(context, images.iter(), &|_| false, sent, *is_damaged);
             checked.map(|()| all.segments.intern(segment)).map_err(|it| all.violations.intern(it))
         });
         match after {

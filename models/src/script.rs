@@ -7,7 +7,7 @@ use quorate_core::rules::Rules;
 use stateright::Model;
 
 use crate::configuration::Scripted;
-use crate::step::Action;
+use crate::step::{Action, as_u8};
 use crate::world::{State, World};
 
 impl<R: Rules> World<R> {
@@ -41,14 +41,19 @@ impl<R: Rules> World<R> {
                 Scripted::Pull { into, from } => {
                     state = self.act(state, Action::Pull { group, into, from });
                 }
-                Scripted::Recover => {
+                Scripted::Recover => state = self.act(state, Action::Recover),
+                Scripted::Backtrack { target } => {
                     let writer = state.budget.writers.saturating_sub(1);
-                    let target = self.configuration.scripted_target(state.budget.writers);
-                    let backtrack = target.map(|target| Action::Backtrack { writer, target });
-                    state = self.act(state, backtrack.unwrap_or(Action::Recover));
+                    state = self.act(state, Action::Backtrack { writer, target });
+                }
+                Scripted::Settle { on } => state = self.settle(state, on),
+                Scripted::Collect { on } => {
+                    for position in SegmentSet::from_bits(on).iter().map(|at| as_u8(at.index())) {
+                        state = self.act(state, Action::Collect { group, position });
+                    }
                 }
                 Scripted::Step { writer, step } => {
-                    state = self.act(state, Action::Step { writer, step });
+                    state = self.act(state, Action::Step { writer, group: 0, step });
                 }
                 Scripted::Write { writer, mtr } => {
                     state = self.act(state, Action::Write { writer, mtr });
@@ -78,6 +83,21 @@ impl<R: Rules> World<R> {
             }
         }
         state
+    }
+
+    /// Delivers the newest writer's messages to the segments `on` of every group, until nothing
+    /// changes.
+    fn settle(&self, mut state: State, on: u8) -> State {
+        let writer = state.budget.writers.saturating_sub(1);
+        loop {
+            let before = state;
+            for group in 0..as_u8(self.groups()) {
+                state = self.tell(state, writer, (group, on), |sent| sent.collect());
+            }
+            if state == before {
+                return state;
+            }
+        }
     }
 
     /// A scripted disk loss does not count against the budget.

@@ -9,7 +9,6 @@ use quorate_core::lsn::Lsn;
 use quorate_core::membership::Step;
 use quorate_core::record::{Change, Payload};
 use quorate_core::rules::Rules;
-use quorate_core::segment::Segment;
 use quorate_core::writer::{PhaseName, Writer};
 use quorate_refinement::Stopovers;
 use stateright::{Model, Property};
@@ -18,6 +17,7 @@ pub use crate::action::Action;
 use crate::configuration::Granularity;
 use crate::invariant;
 use crate::machine::{stored_records, writer_message};
+use crate::node::Node;
 pub use crate::reader::ReaderStep;
 use crate::refinement::{OtherProperties, ProofState};
 use crate::volume_spec::{EpochLog, Event, Volume};
@@ -34,7 +34,7 @@ impl<R: Rules> World<R> {
         let mut effects = Vec::new();
         let mut writer =
             Writer::open_under(self.rules, self.configuration.epoch(0), geometry, &mut effects);
-        let mut segments: Vec<(PgId, Position, Segment<R>)> = Vec::new();
+        let mut segments: Vec<(PgId, Position, Node<R>)> = Vec::new();
         for group in self.configuration.groups() {
             for position in Position::first(self.members()) {
                 // A spare is an empty disk with an unused incarnation.
@@ -42,7 +42,7 @@ impl<R: Rules> World<R> {
                 let incarnation = Incarnation::new(u32::from(joins));
                 let image = SegmentImage::join(group, geometry, incarnation);
                 let Some(image) = image else { continue };
-                segments.push((group, position, Segment::recover_under(self.rules, image)));
+                segments.push((group, position, self.node(image)));
             }
         }
         let mut proof = ProofState::default();
@@ -55,7 +55,7 @@ impl<R: Rules> World<R> {
                     }
                     let (answers, _) = self.run_segment(segment, writer_message(&message));
                     let sent = answers.iter().map(|(_, message)| message);
-                    let step = self.segment_step(&Stopovers::default(), segment.durable(), sent);
+                    let step = self.segment_step(&Stopovers::default(), segment, sent, false);
                     self.refine_segment(&{ proof }, &mut proof, (index, step));
                     for (_, message) in answers {
                         let input = WriterInput::Receive { group, from: *position, message };
@@ -262,6 +262,10 @@ impl<R: Rules> World<R> {
                 next.budget.backtracks = next.budget.backtracks.checked_sub(1)?;
                 self.backtrack(&mut next, writer, target)?;
             }
+            Action::Checkpoint { group, position } => {
+                let outcome = self.checkpoint(state.slot(at(group, position)));
+                apply(&mut next, group, position, outcome);
+            }
             Action::Collect { group, position } => {
                 let outcome = self.collect(state.slot(at(group, position)));
                 apply(&mut next, group, position, outcome);
@@ -309,12 +313,13 @@ impl<R: Rules> World<R> {
                 let (group, to) = (PgId::new(u32::from(group)), position_of(position));
                 self.command(&mut next, writer, what, WriterInput::Resend { group, to });
             }
-            Action::Step { writer, step } => {
+            Action::Step { writer, group, step } => {
                 next.budget.steps = next.budget.steps.checked_sub(1)?;
                 let before = next.writer(usize::from(writer));
                 let wanted = *self.configuration.steps.get(usize::from(step))?;
-                let input = WriterInput::Step { group: PgId::new(0), step: wanted };
-                self.command(&mut next, writer, 256 | u64::from(step), input);
+                let input = WriterInput::Step { group: PgId::new(group.into()), step: wanted };
+                let what = 512 | u64::from(group) << 5 | u64::from(step);
+                self.command(&mut next, writer, what, input);
                 if next.writer(usize::from(writer)) == before {
                     return None;
                 }
@@ -355,15 +360,18 @@ impl<R: Rules> World<R> {
     }
 
     fn recover(&self, next: &mut State) {
-        let number = next.budget.writers;
         let mut effects = Vec::new();
-        let epoch = self.configuration.epoch(number);
-        let geometry = self.configuration.geometry();
-        let machine = match self.declared_lost(number) {
-            Some(lost) => self.open_forced(epoch, lost, &mut effects),
-            None => Writer::open_under(self.rules, epoch, geometry, &mut effects),
-        };
+        let machine = self.recovery(next.budget.writers, &mut effects);
         self.start_writer(next, machine, &effects);
+    }
+
+    /// Returns the writer `number` at the start of a recovery without a backtrack.
+    pub fn recovery(&self, number: u8, effects: &mut Vec<WriterEffect>) -> Writer<R> {
+        let epoch = self.configuration.epoch(number);
+        match self.declared_lost(number) {
+            Some(lost) => self.open_forced(epoch, lost, effects),
+            None => Writer::open_under(self.rules, epoch, self.configuration.geometry(), effects),
+        }
     }
 
     /// Adds the next writer.
@@ -373,7 +381,9 @@ impl<R: Rules> World<R> {
         mut machine: Writer<R>,
         effects: &[WriterEffect],
     ) {
-        self.configuration.shortening().inspect(|it| machine.shorten_history(*it));
+        if self.configuration.kept_ranges > 0 {
+            machine.shorten_history(self.configuration.kept_ranges.into());
+        }
         let number = next.budget.writers;
         let writer = self.intern_writer(machine, Vec::new(), Vec::new(), effects);
         next.set_writer(usize::from(number), writer);
@@ -396,7 +406,11 @@ impl<R: Rules> World<R> {
                 continue;
             }
             let writer = as_u8(index);
-            if state.budget.backtracks > 0 && state.budget.writers < configuration.epochs {
+            let next = state.budget.writers;
+            if state.budget.backtracks > 0
+                && next < configuration.epochs
+                && !configuration.is_forced(next)
+            {
                 self.push_backtracks(state, writer, actions);
             }
             if state.budget.writes > 0 {
@@ -405,7 +419,9 @@ impl<R: Rules> World<R> {
             }
             if state.budget.steps > 0 {
                 let steps = configuration.steps_scripted..as_u8(configuration.steps.len());
-                actions.extend(steps.map(|step| Action::Step { writer, step }));
+                for group in 0..configuration.changing_groups {
+                    actions.extend(steps.clone().map(|step| Action::Step { writer, group, step }));
+                }
             }
             if configuration.publish {
                 actions.push(Action::Publish { writer });
@@ -447,11 +463,14 @@ impl<R: Rules> World<R> {
             if self.configuration.collect {
                 actions.push(Action::Collect { group, position });
             }
+            if self.configuration.checkpoints {
+                actions.push(Action::Checkpoint { group, position });
+            }
             if self.configuration.gossip {
                 self.push_pulls(&keys, group, position, slot, actions);
             }
             if state.budget.damages > 0 {
-                let kept = (0..=as_u8(stored_records(slot.segment.durable()).len())).map(Some);
+                let kept = (0..=as_u8(stored_records(&slot.segment.whole()).len())).map(Some);
                 let damage = |kept| Action::Damage { group, position, kept };
                 actions.extend(kept.chain([None]).map(damage));
             }

@@ -93,7 +93,10 @@ impl Volume {
         }
         match event {
             Event::Asked(ticket) => {
-                let told = next.told();
+                let own = self.epochs.get(epoch).map_or(&[][..], |own| &own.backtracks);
+                let told = self.epochs.iter().map(|other| other.told).enumerate();
+                let kept = told.filter(|(by, told)| !is_taken_back(own, *by, *told));
+                let told = kept.map(|(_, told)| told).max().unwrap_or(Lsn::ZERO);
                 next.asked.insert(epoch, (*ticket, told));
             }
             Event::Confirmed(ticket, read_point) => match next.asked.remove(&epoch) {

@@ -199,6 +199,12 @@ witnesses! {
     Replaced,
     /// That happened under a later writer, after the first had acknowledged every write.
     ReplacedAfterCrash,
+    /// A node released a record to its page store.
+    Released,
+    /// A record of a base transfer bypassed the log.
+    Staged,
+    /// A segment adopted a base, of which the page store has a part.
+    StagedBaseTaken,
     /// A stale segment with records adopted a shortened history.
     StaleSegmentReturned,
     /// An action of this kind changed the state.
@@ -207,6 +213,8 @@ witnesses! {
     StepAsk,
     /// An action of this kind changed the state.
     StepAttach,
+    /// An action of this kind changed the state.
+    StepCheckpoint,
     /// An action of this kind changed the state.
     StepCollect,
     /// An action of this kind changed the state.
@@ -252,6 +260,7 @@ impl Witness {
         match action {
             Action::Answer { .. } => Self::StepAnswer,
             Action::Ask { .. } => Self::StepAsk,
+            Action::Checkpoint { .. } => Self::StepCheckpoint,
             Action::Collect { .. } => Self::StepCollect,
             Action::Crash { .. } => Self::StepCrash,
             Action::Damage { .. } => Self::StepDamage,

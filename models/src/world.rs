@@ -14,25 +14,27 @@ use std::hash::{Hash, Hasher};
 
 use quorate_core::effect::{SegmentWrite, WriterEffect};
 use quorate_core::epoch::VolumeEpoch;
+use quorate_core::geometry::Added;
 use quorate_core::id::{PgId, Position, SEGMENTS_MAX, SegmentSet, WriteId};
 use quorate_core::image::SegmentImage;
 use quorate_core::message::{SealAnswer, ToReader, ToSegment, ToWriter};
 use quorate_core::rules::Rules;
-use quorate_core::segment::Segment;
 use quorate_core::writer::{PhaseName, Writer};
 
 use crate::configuration::Configuration;
+use crate::feature::SeenPairs;
 use crate::intern::{Arena, Memo, combine, hash_of};
 use crate::invariant;
+use crate::node::Node;
 use crate::reader::ReaderNode;
 use crate::refinement::{ProofState, Refinement, WriterStep};
 use crate::volume_spec::{Event, Flaw, Volume};
 use crate::witness::Witnesses;
 
-/// The most slots of a state: two groups of six, or three of four.
-pub(crate) const SLOTS: usize = 12;
+/// The most slots of a state: three groups of six with two spares.
+pub(crate) const SLOTS: usize = GROUPS * MEMBERS;
 /// The most writers of a state.
-pub(crate) const WRITERS: usize = 5;
+pub(crate) const WRITERS: usize = 10;
 /// The most groups of a state.
 pub(crate) const GROUPS: usize = 3;
 /// The most segments of a group.
@@ -91,7 +93,7 @@ pub(crate) struct Budget {
 /// A segment, its disk and its undelivered messages.
 #[derive(Clone, Debug, Eq, Hash, PartialEq)]
 pub(crate) struct Slot<R: Rules> {
-    pub(crate) segment: Segment<R>,
+    pub(crate) segment: Node<R>,
     /// The state that survives a crash. Present only in configurations with crashes.
     pub(crate) disk: Option<Disk>,
     /// Answers in flight to the writer of an epoch; only if delivery is a step of its own.
@@ -119,6 +121,8 @@ pub(crate) struct SlotNode<R: Rules> {
     pub(crate) answers: Vec<u32>,
     /// The property, if any, that this slot violates on its own.
     pub(crate) broken: Option<invariant::Property>,
+    /// The features that it shows.
+    pub(crate) features: u16,
 }
 
 impl<R: Rules> PartialEq for SlotNode<R> {
@@ -160,6 +164,8 @@ pub(crate) struct WriterNode<R: Rules> {
     pub(crate) stream: Vec<ToReader>,
     /// The interned number of each.
     pub(crate) stream_ids: Vec<u32>,
+    /// The features that it shows.
+    pub(crate) features: u16,
 }
 
 impl<R: Rules> PartialEq for WriterNode<R> {
@@ -225,6 +231,8 @@ pub struct World<R: Rules> {
     pub(crate) to_writer: Arena<ToWriter>,
     pub(crate) to_reader: Arena<ToReader>,
     pub(crate) readers: Arena<ReaderNode<R>>,
+    /// The voters of each possible seal of a group, and the added groups that it finds.
+    pub(crate) seals: Arena<Vec<(SegmentSet, Added)>>,
     /// Lists of interned answers.
     pub(crate) replies: Arena<Vec<u32>>,
     pub(crate) events: Arena<(u8, Vec<Event>)>,
@@ -234,11 +242,12 @@ pub struct World<R: Rules> {
     /// Counts the pairs that `pair` has numbered.
     pub(crate) pairs: boxcar::Vec<()>,
     pub(crate) witnesses: Witnesses,
+    pub(crate) pairs_seen: SeenPairs,
     pub(crate) refinement: Option<Refinement>,
 }
 
-/// Memoized steps. Every key packs the identifiers of all arguments losslessly, except that of
-/// `quorums`, which is a 64-bit hash.
+/// Memoized steps. Every key packs the identifiers of all arguments losslessly, except those of
+/// `quorums` and `seals`, which are 64-bit hashes.
 #[derive(Debug)]
 pub(crate) struct Memos {
     pub(crate) deliver: Memo<SlotOutcome>,
@@ -248,6 +257,7 @@ pub(crate) struct Memos {
     pub(crate) command: Memo<WriterOutcome>,
     pub(crate) volume: Memo<VolumeOutcome>,
     pub(crate) quorums: Memo<Option<invariant::Property>>,
+    pub(crate) seals: Memo<u32>,
     pub(crate) view: Memo<u32>,
     pub(crate) read: Memo<Option<invariant::Property>>,
     /// Numbers of pairs of a reader and something else.
@@ -270,6 +280,7 @@ impl<R: Rules> World<R> {
             command: Memo::new(),
             volume: Memo::new(),
             quorums: Memo::new(),
+            seals: Memo::new(),
             view: Memo::hot(),
             read: Memo::hot(),
             pair: Memo::new(),
@@ -289,12 +300,14 @@ impl<R: Rules> World<R> {
             to_writer: Arena::new(seed),
             to_reader: Arena::new(seed),
             readers: Arena::new(seed),
+            seals: Arena::new(seed),
             replies: Arena::new(seed),
             events: Arena::new(seed),
             memos,
             views: boxcar::Vec::new(),
             pairs: boxcar::Vec::new(),
             witnesses: Witnesses::default(),
+            pairs_seen: SeenPairs::default(),
             refinement: None,
         };
         // Number zero is the empty list.
@@ -346,7 +359,8 @@ impl<R: Rules> World<R> {
         let intern = |(_, message): &(_, ToWriter)| self.to_writer.intern(message.clone());
         let answers = slot.outbox.iter().map(intern).collect();
         let broken = invariant::of_slot(self.rules, &slot, &self.witnesses);
-        self.slots.intern(SlotNode { slot, report, answers, broken })
+        let features = self.features_of_segment(slot.segment.durable());
+        self.slots.intern(SlotNode { slot, report, answers, broken, features })
     }
 
     /// Interns a writer after adding what it has just sent.
@@ -383,7 +397,9 @@ impl<R: Rules> World<R> {
         }
         let rest = self.rest(&machine, &sent, &stream);
         let phase = machine.phase();
+        let features = self.features_of_writer(&machine, &sent);
         self.writers.intern(WriterNode {
+            features,
             machine,
             sent,
             messages,

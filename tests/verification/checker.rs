@@ -67,13 +67,15 @@ fn the_bounds_of_a_built_in_configuration_reach_its_states() {
 fn invalid_bounds_are_usage_errors_with_flag_value_and_limit() {
     for (command, parts) in [
         ("run --segments 9", ["--segments", "9 is not in 1..=8"]),
-        ("run --epochs 0", ["--epochs", "0 is not in 1..=5"]),
+        ("run --epochs 0", ["--epochs", "0 is not in 1..=10"]),
         ("run --write-quorum 7", ["--write-quorum 7", "between 1 and 6"]),
         ("run --segments 3 --read-quorum 4", ["--read-quorum 4", "between 1 and 3"]),
-        ("run two-groups --segments 7", ["--segments 7", "between 1 and 6"]),
+        ("run --segments 7 --replacements 2", ["--segments 7", "between 1 and 6"]),
+        ("run --groups 2 --growth 2", ["--growth 2", "between 0 and 1"]),
+        ("run change-joint --groups 2", ["--groups 2", "must be 1"]),
         ("run change-joint --segments 6", ["--segments 6", "must be 3"]),
         ("run change-joint --crashes 1", ["--crashes 1", "must be 0"]),
-        ("run change-repropose --epochs 1", ["--epochs 1", "and 5"]),
+        ("run change-repropose --epochs 1", ["--epochs 1", "and 10"]),
         ("run growth-write --write-quorum 1", ["--write-quorum 1", "must be 4"]),
         ("run global-six --writes 2", ["--writes 2", "fixed bounds"]),
         ("run --tier full --writes 2", ["--writes", "--tier"]),

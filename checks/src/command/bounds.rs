@@ -2,8 +2,8 @@
 
 use std::io::{self, Write};
 
-use clap::Args;
 use clap::builder::RangedI64ValueParser;
+use clap::{Arg, ArgMatches, Args, Command, FromArgMatches};
 use quorate_core::rules::Bug;
 use quorate_core::rules::Selected;
 use quorate_models::configuration::Configuration;
@@ -24,63 +24,51 @@ use crate::workers::peak_mib;
 /// The configuration that bounds apply to if none is named.
 pub(super) const DEFAULT_CONFIGURATION: &str = "zombie-e2r2";
 
-/// The identifiers of the flags.
-pub(super) const FLAGS: [&str; 7] =
-    ["segments", "write_quorum", "read_quorum", "epochs", "writes", "crashes", "batch"];
-
-#[derive(Args, Debug, Default)]
-#[command(next_help_heading = "Bounds")]
-pub(super) struct BoundFlags {
-    /// Segments per protection group; the quorums then default to the smallest safe sizes
-    #[arg(long, value_name = "N", value_parser = within(Bound::Segments))]
-    segments: Option<u8>,
-    /// Segments that must store a write; unsafe sizes are allowed
-    #[arg(long, value_name = "N", value_parser = within(Bound::WriteQuorum))]
-    write_quorum: Option<u8>,
-    /// Segments that a recovery must read; unsafe sizes are allowed
-    #[arg(long, value_name = "N", value_parser = within(Bound::ReadQuorum))]
-    read_quorum: Option<u8>,
-    /// Writers; each one after the first runs a recovery
-    #[arg(long, value_name = "N", value_parser = within(Bound::Epochs))]
-    epochs: Option<u8>,
-    /// Mini-transactions of all writers together
-    #[arg(long, value_name = "N", value_parser = within(Bound::Writes))]
-    writes: Option<u8>,
-    /// Segment crashes; above 0, delivery, sync and response are separate steps
-    #[arg(long, value_name = "N", value_parser = within(Bound::Crashes))]
-    crashes: Option<u8>,
-    /// Maximum number of records in one message
-    #[arg(long, value_name = "N", value_parser = within(Bound::Batch))]
-    batch: Option<u8>,
+/// Returns the identifiers of the flags.
+pub(super) fn flags() -> impl Iterator<Item = &'static str> {
+    Bound::ALL.iter().map(|bound| bound.name())
 }
 
-fn within(bound: Bound) -> RangedI64ValueParser<u8> {
-    let (least, most) = bound.range().into_inner();
-    RangedI64ValueParser::new().range(i64::from(least)..=i64::from(most))
+/// The bounds that the user has chosen. Each has a flag.
+#[derive(Debug, Default)]
+pub(super) struct BoundFlags(pub(super) Bounds);
+
+impl Args for BoundFlags {
+    fn augment_args(command: Command) -> Command {
+        command.args(Bound::ALL.iter().map(|bound| {
+            let (least, most) = bound.range().into_inner();
+            let values = RangedI64ValueParser::<u8>::new().range(i64::from(least)..=most.into());
+            let flag = Arg::new(bound.name()).long(bound.name()).value_name("N");
+            flag.value_parser(values).help(bound.summary()).help_heading("Bounds")
+        }))
+    }
+
+    fn augment_args_for_update(command: Command) -> Command {
+        Self::augment_args(command)
+    }
+}
+
+impl FromArgMatches for BoundFlags {
+    fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
+        let chosen = |bound: &Bound| Some((*bound, *matches.get_one(bound.name())?));
+        Ok(Self(Bound::ALL.iter().filter_map(chosen).collect()))
+    }
+
+    fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
+        self.0.extend(Self::from_arg_matches(matches)?.0);
+        Ok(())
+    }
 }
 
 impl BoundFlags {
-    fn chosen(&self) -> Bounds {
-        let flags = [
-            (Bound::Segments, self.segments),
-            (Bound::WriteQuorum, self.write_quorum),
-            (Bound::ReadQuorum, self.read_quorum),
-            (Bound::Epochs, self.epochs),
-            (Bound::Writes, self.writes),
-            (Bound::Crashes, self.crashes),
-            (Bound::Batch, self.batch),
-        ];
-        flags.into_iter().filter_map(|(bound, value)| Some((bound, value?))).collect()
-    }
-
     pub(super) fn is_empty(&self) -> bool {
-        self.chosen().is_empty()
+        self.0.is_empty()
     }
 
     /// Returns `subject` with these bounds. Exits if it does not allow them.
     pub(super) fn apply(&self, subject: Subject) -> &'static Configuration {
         let name = subject.name();
-        let bounds = self.chosen();
+        let bounds = &self.0;
         let Subject::Volume(base) = subject else {
             let flags = bounds.iter().map(|(bound, value)| format!(" --{} {value}", bound.name()));
             let flags: String = flags.collect();
@@ -88,7 +76,7 @@ impl BoundFlags {
                 "{name}: cannot apply{flags}: the scenarios of a global database have fixed bounds"
             ));
         };
-        derive(base, &bounds)
+        derive(base, bounds)
             .unwrap_or_else(|error| exit_with_usage_error(&format!("{name}: --{error}")))
     }
 }
@@ -159,9 +147,9 @@ fn print(
         let counts = format!("{unique_states} states, {transitions} steps, depth {depth}");
         return writeln!(out, "{counts}, {seconds:.1} s, {:.0} MiB\n{name}: {verdict}", peak_mib());
     }
-    let field = |bound: Bound| (bound.name().replace('-', "_"), bound.of(configuration).into());
+    let field = |bound: &Bound| (bound.name().replace('-', "_"), bound.of(configuration).into());
     let row = json!({
-        "name": name, "bounds": Map::from_iter(Bound::ALL.map(field)),
+        "name": name, "bounds": Map::from_iter(Bound::ALL.iter().map(field)),
         "granularity": configuration.granularity.name(), "bug": arguments.mutant.map(Bug::name),
         "verdict": verdict, "counterexample": counterexample, "unique_states": unique_states,
         "transitions": transitions, "depth": depth, "seconds": seconds, "peak_mib": peak_mib(),

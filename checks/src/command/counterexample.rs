@@ -109,11 +109,18 @@ fn search_global(
 
 /// Writes the requested files, and prints the counterexample unless the output is JSON.
 pub(super) fn show(arguments: &Run, trace: &Trace) -> Result<(), Failure> {
-    if let Some(file) = &arguments.trace {
-        trace.write(file)?;
-    }
-    let rendered = Rendered::of_volume(trace, Under::Recorded)?;
-    rendered.write(arguments.svg.as_deref(), arguments.json)
+    show_in(trace, arguments.trace.as_deref(), arguments.svg.as_deref(), arguments.json)
+}
+
+/// The same, with the paths of the trace's `file` and of its diagram.
+pub(super) fn show_in(
+    trace: &Trace,
+    file: Option<&Path>,
+    svg: Option<&Path>,
+    json: bool,
+) -> Result<(), Failure> {
+    file.map(|file| trace.write(file)).transpose()?;
+    Rendered::of_volume(trace, Under::Recorded)?.write(svg, json)
 }
 
 pub(super) fn run_replay(arguments: &Replay) -> Result<bool, Failure> {

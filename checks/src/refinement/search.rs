@@ -40,6 +40,7 @@ const UNSTATED: &[(&str, &[&str])] = &[
         &[
             "CollectAheadOfHold",
             "ExpelWithoutRefusal",
+            "FirstHoldOnly",
             "FloorAheadOfReader",
             "FloorOfOldWriter",
             "RegistrationNotAwaited",

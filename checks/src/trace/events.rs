@@ -41,6 +41,9 @@ pub fn happenings(trace: &Trace) -> Result<Vec<SegmentEvent>, TraceError> {
     if bug.is_some_and(Bug::is_operator_mistake) {
         return Err(TraceError::Unrecordable("has a bug that only the model checker knows"));
     }
+    if configuration.checkpoints {
+        return Err(TraceError::Unrecordable("has nodes with a page store"));
+    }
     follow(&World::new(configuration, Selected(bug), trace.seed), trace)
 }
 
@@ -50,7 +53,7 @@ fn follow<R: Rules>(world: &World<R>, trace: &Trace) -> Result<Vec<SegmentEvent>
     for group in world.configuration().groups() {
         for position in Position::first(world.configuration().members()) {
             let Some(segment) = world.segment(&state, group, position) else { continue };
-            if *segment != Segment::recover_under(world.rules(), segment.durable().clone()) {
+            if **segment != Segment::recover_under(world.rules(), segment.durable().clone()) {
                 return Err(TraceError::Unrecordable("starts with volatile segment state"));
             }
             all.push(SegmentEvent::Started(position, Box::new(segment.durable().clone())));

@@ -56,13 +56,15 @@ pub struct SegmentState {
 
 impl SegmentState {
     /// Takes the actions that lead through `images`, and those that send the messages. A record
-    /// that `is_staged` is in the page store instead of the image.
+    /// that `is_staged` is in the page store instead of the image. Unless the disk `has_fault`, the
+    /// segment may lose nothing.
     pub fn step<'a>(
         &mut self,
         (universe, shared): (&Universe, &Shared),
         images: impl Iterator<Item = &'a SegmentImage>,
         is_staged: &dyn Fn(&Record) -> bool,
         sent: &[ToWriter],
+        has_fault: bool,
     ) -> Result {
         let mut images = images.peekable();
         while let Some(image) = images.next() {
@@ -72,7 +74,7 @@ impl SegmentState {
             same("adopt", "the incarnation", self.incarnation, image.incarnation())?;
             let group = image.group().get().into();
             let mut step = Step { universe, shared, table: &mut self.table, image, group };
-            step.reach(is_staged)?;
+            step.reach(is_staged, has_fault)?;
             if images.peek().is_none() {
                 sent.iter().try_for_each(|message| step.send(message))?;
             }
@@ -114,11 +116,11 @@ impl Step<'_> {
             .map(|variable| self.own(variable))
     }
 
-    fn reach(&mut self, is_staged: &dyn Fn(&Record) -> bool) -> Result {
+    fn reach(&mut self, is_staged: &dyn Fn(&Record) -> bool, has_fault: bool) -> Result {
         let (image, group) = (self.image, self.group);
         let epoch = self.universe.epoch(image.history().epoch());
         let wanted = [epoch, image.membership().epoch().number.into(), lsn(image.scl().lsn())];
-        self.damage(wanted)?;
+        self.damage(wanted, has_fault)?;
         self.adopt(epoch, wanted[1])?;
         let promised = self.universe.epoch(image.promised());
         if promised != self.own(variable!("Segment.promised")) {
@@ -139,7 +141,7 @@ impl Step<'_> {
         Ok(())
     }
 
-    fn damage(&mut self, wanted: [Value; 3]) -> Result {
+    fn damage(&mut self, wanted: [Value; 3], has_fault: bool) -> Result {
         let own = self.progress();
         let mark = self.image.floor().map(|floor| {
             let history = self.universe.epoch(floor.membership.volume);
@@ -154,6 +156,9 @@ impl Step<'_> {
         });
         let has_less = wanted < own || lsn(self.image.base()) < self.own(variable!("Segment.base"));
         if has_less || (mark.is_some() && mark != known) {
+            if !has_fault {
+                return Err(Violation("action damage needs a fault, and none was injected".into()));
+            }
             // Without a mark, what is left must have sufficed for the repair.
             let [history, number, scl] = mark.unwrap_or(own);
             self.take("damage", [self.group, OWN, history, number, scl])?;

@@ -3,6 +3,7 @@
 use super::list::{SINGLE, SMALL, SMALLEST};
 use super::scripts::{FINISH, install, replace};
 use super::{Configuration, Scripted, Tier};
+use crate::feature::Feature;
 
 pub(super) const BACKTRACK_SMALL: Configuration = Configuration {
     name: "backtrack-small",
@@ -119,6 +120,7 @@ pub(super) const BACKTRACK_DAMAGE: Configuration = Configuration {
     name: "backtrack-damage",
     purpose: "a log is damaged around a backtrack that fails or is undone, on three segments \
         (W=2, R=2)",
+    features: &[Feature::Backtrack, Feature::Damage],
     quorums: SMALLEST,
     epochs: 3,
     writes: 1,
@@ -142,6 +144,7 @@ pub(super) const BACKTRACK_DAMAGES: Configuration = Configuration {
 pub(super) const UNDO_REPLACED: Configuration = Configuration {
     name: "undo-replaced",
     purpose: "a backtrack is undone after a replacement, whose new member has set nothing aside",
+    features: &[Feature::Backtrack, Feature::Replacement],
     quorums: SMALLEST,
     joining: 1,
     epochs: 4,
@@ -156,7 +159,7 @@ pub(super) const UNDO_REPLACED: Configuration = Configuration {
         Scripted::Append { writer: 0, to: 0b111 },
         Scripted::Write { writer: 0, mtr: 0 },
         Scripted::Append { writer: 0, to: 0b110 },
-        Scripted::Recover,
+        Scripted::Backtrack { target: 0 },
         Scripted::Seal { writer: 1, to: 0b011 },
         install(1, 0b111),
         Scripted::Step { writer: 1, step: 0 },

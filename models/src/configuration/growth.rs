@@ -5,6 +5,7 @@ use quorate_core::membership::Step;
 use super::list::SMALLEST;
 use super::scripts::replace;
 use super::{Configuration, Scripted};
+use crate::feature::Feature;
 
 const GROW: &[Step] = &[Step::Grow];
 
@@ -129,6 +130,7 @@ pub(super) const GROWTH_CHANGE: Configuration = Configuration {
     name: "growth-change",
     purpose: "a volume grows during a member replacement in its first group and a recovery, on \
         three segments plus a spare",
+    features: &[Feature::Growth, Feature::Replacement],
     quorums: SMALLEST,
     joining: 1,
     epochs: 2,
@@ -162,6 +164,7 @@ const COMMIT_AND_FOUND: &[Scripted] = &[
 pub(super) const GROWTH_BACKTRACK: Configuration = Configuration {
     name: "growth-backtrack",
     purpose: "a backtrack to before the second group was added, on three segments",
+    features: &[Feature::Backtrack, Feature::Groups, Feature::Growth],
     quorums: SMALLEST,
     epochs: 2,
     writes: 2,

@@ -1,10 +1,9 @@
 //! Configurations with long or competing histories. The segments are A, B, C and so on.
 
-use super::Scripted::{Append, Pull, Recover, Seal, Write};
+use super::Scripted::{Append, Backtrack, Pull, Recover, Seal, Write};
 use super::list::{SMALL, SMALLEST};
 use super::scripts::install;
 use super::{Configuration, DOWN, Granularity, Scripted, Tier};
-use crate::bounds::base_name;
 
 const A: u8 = 0b001;
 const AB: u8 = 0b011;
@@ -14,22 +13,6 @@ const C: u8 = 0b100;
 
 /// The LSN of the first record.
 const FIRST: u8 = 3;
-
-/// [`Configuration`] and [`Scripted`] are released as exhaustive types, so these go by name.
-impl Configuration {
-    pub(crate) fn shortening(&self) -> Option<usize> {
-        self.name.starts_with("cut-").then_some(1)
-    }
-
-    /// Returns the target, if the script starts this writer for a backtrack.
-    pub(crate) fn scripted_target(&self, writer: u8) -> Option<u8> {
-        match (base_name(self.name), writer) {
-            ("cut-backtrack" | "undo-abandoned" | "undo-replaced", 1) => Some(0),
-            ("undo-abandoned", 2) => Some(FIRST),
-            _ => None,
-        }
-    }
-}
 
 const fn write(writer: u8) -> Scripted {
     Write { writer, mtr: 0 }
@@ -58,6 +41,7 @@ pub(super) const CUT_SLEEPER: Configuration = Configuration {
     epochs: 4,
     writes: 3,
     seals_stop: true,
+    kept_ranges: 1,
     script: C_SLEEPS.split_at(9).0,
     ..Configuration::EMPTY
 };
@@ -90,7 +74,7 @@ pub(super) const CUT_BACKTRACK: Configuration = Configuration {
         Append { writer: 0, to: ABC },
         write(0),
         Append { writer: 0, to: C },
-        Recover,
+        Backtrack { target: 0 },
         Seal { writer: 1, to: AB },
         install(1, AB),
         Recover,
@@ -121,12 +105,13 @@ pub(super) const UNDO_ABANDONED: Configuration = Configuration {
         Append { writer: 0, to: ABC },
         write(0),
         Append { writer: 0, to: C },
-        Recover,
+        Backtrack { target: 0 },
         Seal { writer: 1, to: AB },
         install(1, ABC),
-        Recover,
+        Backtrack { target: FIRST },
         Seal { writer: 2, to: AB },
     ],
+    kept_ranges: 0,
     ..CUT_SLEEPER
 };
 
@@ -140,6 +125,7 @@ pub(super) const BASE_COMPETING: Configuration = Configuration {
     collect: true,
     quorums: SMALL,
     roles: &[0, DOWN, 1, DOWN],
+    kept_ranges: 0,
     script: &[
         Write { writer: 0, mtr: 1 },
         Append { writer: 0, to: 0b1100 },

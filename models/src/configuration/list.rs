@@ -9,9 +9,10 @@ use super::scripts::{
     replace, replace_by, to_four,
 };
 use super::{
-    Configuration, Granularity, Tier, backtracks, growth, histories, readers, rebuilds,
+    Configuration, Granularity, Tier, backtracks, growth, histories, pairs, readers, rebuilds,
     replacements, splits,
 };
+use crate::feature::Feature;
 
 pub(super) const SMALL: QuorumSet = match QuorumSet::new(4, 3, 2) {
     Ok(quorums) => quorums,
@@ -79,6 +80,7 @@ pub const ALL: &[Configuration] = &[
         epochs: 2,
         mtrs: &[&[0, 1, 2]],
         allocation_max: 3,
+        batch: 2,
         ..Configuration::EMPTY
     },
     Configuration {
@@ -352,6 +354,7 @@ pub const ALL: &[Configuration] = &[
         name: "damage-change",
         purpose: "a log is damaged after a change that one old member missed, then a recovery, \
             on three segments plus a spare",
+        features: &[Feature::Damage, Feature::Replacement],
         quorums: SMALLEST,
         joining: 1,
         epochs: 2,
@@ -522,6 +525,21 @@ pub const ALL: &[Configuration] = &[
     histories::CUT_BACKTRACK,
     histories::CUT_UNDO,
     histories::BASE_COMPETING,
+    pairs::MIXED,
+    pairs::OLD_BACKTRACK,
+    pairs::HOLD_IN_MTR,
+    pairs::OLD_DAMAGE,
+    pairs::OLD_CHANGE,
+    pairs::OLD_FORCED,
+    pairs::OLD_GROWTH,
+    pairs::GROUPS_CHANGE,
+    pairs::GROUPS_FORCED,
+    pairs::GROWTH_DAMAGE,
+    pairs::GROWTH_FORCED,
+    pairs::FORCED_BACKTRACK,
+    pairs::FORCED_DAMAGE,
+    pairs::FORCED_REPLACE,
+    pairs::CHECKPOINT_TRANSFER,
     splits::BASE_REFUSED,
     splits::BACKTRACK_SPLIT,
     splits::BACKTRACK_CRASH,

@@ -5,21 +5,20 @@ use quorate_core::era::ERA_EPOCHS;
 use super::list::SMALL;
 use super::scripts::{FINISH, install, replace, step};
 use super::{Configuration, DOWN, Scripted};
-use crate::bounds::base_name;
 
 impl Configuration {
     /// Returns whether the operator forces the writer `index` to open.
     pub(crate) fn is_forced(&self, index: u8) -> bool {
-        let is_competitor = base_name(self.name) == FORCED_TIE.name && index == 1;
-        (1..=self.forced_writers).contains(&index) && !is_competitor
+        let first = self.first_forced + u8::from(self.forced_tie);
+        (first..self.first_forced + self.forced_writers).contains(&index)
     }
 
     /// Returns the epoch counter of the writer `index`. Each forced writer starts an era.
     pub(super) fn counter(&self, index: u8) -> u64 {
-        match index.min(self.forced_writers) {
+        match (index + 1).saturating_sub(self.first_forced).min(self.forced_writers) {
             0 => u64::from(index) + 1,
-            _ if base_name(self.name) == FORCED_TIE.name => ERA_EPOCHS,
-            eras => u64::from(eras) * ERA_EPOCHS + u64::from(index - eras),
+            _ if self.forced_tie => ERA_EPOCHS,
+            eras => u64::from(eras) * ERA_EPOCHS + u64::from(index + 1 - self.first_forced - eras),
         }
     }
 }
@@ -82,6 +81,7 @@ pub(super) const FORCED_TIE: Configuration = Configuration {
     name: "forced-tie",
     purpose: "an ordinary recovery and a forced rebuild share an epoch counter, on four segments",
     forced_writers: 2,
+    forced_tie: true,
     gossip: false,
     ..TWO_DECLARED_LOST
 };

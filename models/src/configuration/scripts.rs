@@ -13,7 +13,7 @@ pub(super) const fn replace(old: usize, new: usize) -> Step {
 }
 
 /// Like `replace`, with the given incarnation for the new disk.
-pub(super) const fn replace_by(old: usize, new: usize, disk: u32) -> Step {
+pub(crate) const fn replace_by(old: usize, new: usize, disk: u32) -> Step {
     match (Position::new(old), Position::new(new)) {
         (Some(old), Some(position)) => {
             let new = SegmentId { position, incarnation: Incarnation::new(disk) };
@@ -28,6 +28,11 @@ pub(super) const REVERT: Step = Step::Revert(Half::Older);
 
 pub(super) const FINISH_NEWER: Step = Step::Finish(Half::Newer);
 pub(super) const REVERT_NEWER: Step = Step::Revert(Half::Newer);
+
+/// Returns the steps that end one of this many concurrent changes.
+pub(crate) fn steps_to_finish(changes: u8) -> impl Iterator<Item = Step> {
+    [FINISH, REVERT, FINISH_NEWER, REVERT_NEWER].into_iter().take(2 * usize::from(changes))
+}
 
 /// The step back to all four, after two were lost.
 pub(super) const fn to_four() -> Step {

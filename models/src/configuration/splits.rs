@@ -8,7 +8,7 @@ use super::scripts::{FINISH, REVERT, replace};
 use super::{Configuration, Granularity, Scripted, Tier, growth};
 
 /// The smallest group that can gossip: a write needs both segments, and a recovery needs either.
-const PAIR: QuorumSet = match QuorumSet::new(2, 2, 1) {
+pub(super) const PAIR: QuorumSet = match QuorumSet::new(2, 2, 1) {
     Ok(quorums) => quorums,
     Err(_) => QuorumSet::AURORA,
 };

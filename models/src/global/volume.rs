@@ -9,7 +9,6 @@ use quorate_core::id::PageId;
 use quorate_core::lsn::Lsn;
 use quorate_core::record::{Change, Payload, Record};
 use quorate_core::rules::Rules;
-use quorate_core::segment::Segment;
 use quorate_core::writer::Writer;
 use stateright::Model;
 
@@ -17,6 +16,7 @@ use super::{Regions, STATE_PAGE, State, region_id};
 use crate::action::Action;
 use crate::configuration::global::Setup;
 use crate::invariant::{changes, reads};
+use crate::node::Node;
 use crate::step::as_u8;
 use crate::volume_spec::EpochLog;
 use crate::world::{self, World};
@@ -76,7 +76,7 @@ impl<R: Rules> Regions<R> {
         &'a self,
         state: &'a State<R>,
         region: u8,
-    ) -> impl Iterator<Item = &'a Segment<R>> {
+    ) -> impl Iterator<Item = &'a Node<R>> {
         let (world, volume) = self.volume(state, region);
         (0..world.slots_count()).map(move |index| &world.slot(volume, index).slot.segment)
     }

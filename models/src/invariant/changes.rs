@@ -11,14 +11,15 @@ use quorate_core::lsn::Lsn;
 use quorate_core::message::{Peer, Pull, Pulled, ToSegment};
 use quorate_core::record::Record;
 use quorate_core::rules::Rules;
-use quorate_core::segment::Segment;
 use quorate_core::writer::Writer;
+
+use crate::node::Node;
 
 /// Returns whether every scan of `segment` is right, given the `log` of `writer`.
 pub(crate) fn holds<R: Rules>(
     rules: R,
     writer: &Writer<R>,
-    segment: &Segment<R>,
+    segment: &Node<R>,
     log: &[Record],
 ) -> bool {
     let (group, vdl) = (segment.durable().group(), writer.vdl().unwrap_or_default().lsn());
@@ -36,7 +37,7 @@ pub(crate) fn holds<R: Rules>(
 }
 
 /// Returns the records that `scan` lists, or `None` if `segment` cannot complete it.
-pub(crate) fn run<R: Rules>(mut scan: ChangeScan<R>, segment: &Segment<R>) -> Option<Vec<Record>> {
+pub(crate) fn run<R: Rules>(mut scan: ChangeScan<R>, segment: &Node<R>) -> Option<Vec<Record>> {
     let (mut segment, mut found) = (segment.clone(), Vec::new());
     while let Some(pull) = scan.request() {
         let pulled = respond(&mut segment, pull)?;
@@ -45,7 +46,7 @@ pub(crate) fn run<R: Rules>(mut scan: ChangeScan<R>, segment: &Segment<R>) -> Op
     Some(found)
 }
 
-fn respond<R: Rules>(segment: &mut Segment<R>, pull: Pull) -> Option<Pulled> {
+fn respond<R: Rules>(segment: &mut Node<R>, pull: Pull) -> Option<Pulled> {
     let (from, mut effects) = (Peer::Segment(Position::new(0)?), Vec::new());
     segment.step(SegmentInput::Receive { from, message: ToSegment::Pull(pull) }, &mut effects);
     let Some(SegmentEffect::SendSegment { message: ToSegment::Pulled(pulled), .. }) = effects.pop()

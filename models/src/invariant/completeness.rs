@@ -1,7 +1,8 @@
 //! Completeness: a segment's SCL is the end of the chain of `prev_group` backlinks that starts at
 //! zero or at its base. It never skips a missing record (protocol: SCL; pitfalls 21 and 39).
 //!
-//! TLA+: `CompletenessInv`. Evaluated on every distinct segment.
+//! TLA+: `CompletenessInv`. Evaluated on every distinct segment, which must also be restored
+//! unchanged from its checkpoint.
 
 use quorate_core::image::SegmentImage;
 use quorate_core::lsn::Lsn;

@@ -42,7 +42,13 @@ fn holds<R: Rules>(world: &World<R>, state: &State, writer: &Writer<R>) -> bool 
         version.volume > epoch || (version.volume == epoch && known >= added)
     };
     let has_history = |image: &SegmentImage| image.history().epoch() >= epoch;
-    let writes = |group: PgId, holders: SegmentSet| {
+    // A damaged segment votes again only with what it had, and an emptied one never does.
+    let is_silent = |image: &SegmentImage| {
+        image.floor().is_some_and(|mark| mark.membership.volume >= epoch)
+            || state.budget.losses < world.configuration.losses && image.incarnation().get() > 0
+    };
+    let writes = |group: PgId, knowing: SegmentSet| {
+        let holders = knowing.or(holders(world, state, group, is_silent));
         writer.membership(group).is_some_and(|it| it.before().writes(holders, 0))
     };
     let began = world.configuration.geometry();

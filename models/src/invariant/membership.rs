@@ -6,23 +6,28 @@
 //! change in both ways, and must settle with every acknowledged commit. In every state, P1, P3 and
 //! P9 are checked for each possible seal on any membership, and no member gains a vote before it
 //! has caught up. No disk is retired unless an operator declared it lost.
+//!
+//! A change need not end if faults have cost it a write quorum, or a member that is joining.
+
+use std::collections::BTreeSet;
 
 use quorate_core::effect::{Report, SegmentInput, WriterEffect, WriterInput};
 use quorate_core::era;
 use quorate_core::formula::Half;
 use quorate_core::geometry::Added;
 use quorate_core::id::{Incarnation, InstanceId, PgId, Position, SegmentSet, WriteId};
+use quorate_core::image::SegmentImage;
 use quorate_core::membership::{Membership, Step};
 use quorate_core::recovery::{Answers, added, newest, sealed};
 use quorate_core::rules::Rules;
-use quorate_core::segment::Segment;
 use quorate_core::writer::Writer;
 
 use super::{Property, Seal};
 use crate::intern::combine;
 use crate::machine::{from_segment, request_of, writer_message};
+use crate::node::Node;
 use crate::witness::Witness;
-use crate::world::{NO_VOTE, State, World};
+use crate::world::{Budget, NO_VOTE, State, World};
 
 /// The sampling rate: one in this many states is run to the end of its change.
 const ONE_IN: u64 = 64;
@@ -38,7 +43,12 @@ pub(crate) fn answers<'a, R: Rules>(
         let slot = world.slot(state, world.slot_index(group, position.index()));
         (id, world.reports.get(slot.report))
     };
-    let seals = seals(world, state, group).into_iter();
+    // A step changes the responses of one group at most.
+    let slots = (0..world.members()).map(|at| world.slot(state, world.slot_index(group, at)));
+    let era = combine(world.seed, world.next_epoch(state).counter() / era::ERA_EPOCHS);
+    let key = slots.fold(era, |key, slot| combine(key, slot.report.into()));
+    let seals = world.memos.seals.get_or(key, || world.seals.intern(seals(world, state, group)));
+    let seals = world.seals.get(seals).iter().copied();
     seals
         .map(|(voters, added)| Seal { answers: voters.iter().map(report).collect(), added })
         .collect()
@@ -70,6 +80,8 @@ pub(crate) fn seals<R: Rules>(
     };
     let mut found: Vec<(Vec<u32>, Added)> = Vec::new();
     let mut seals = Vec::new();
+    // Each subset comes before its supersets.
+    let mut sealing = BTreeSet::new();
     for bits in 0..=u8::MAX {
         let set = SegmentSet::from_bits(bits);
         // A damaged segment answers no seal.
@@ -80,7 +92,8 @@ pub(crate) fn seals<R: Rules>(
             continue;
         }
         let Some((membership, voters)) = seal(set) else { continue };
-        let is_last = |last| seal(set.without(SegmentSet::only(last))).is_none();
+        sealing.insert(bits);
+        let is_last = |last| !sealing.contains(&set.without(SegmentSet::only(last)).bits());
         if !set.iter().any(is_last) || !is_asked(rules, &known, set, &answers_of(set)) {
             continue;
         }
@@ -124,8 +137,8 @@ fn is_asked<R: Rules>(
 /// Returns whether every member to which an open writer is giving a vote has all records that this
 /// writer recovered. A write quorum has them anyway, but a copy would be missing until gossip
 /// supplies it.
-fn has_caught_up<R: Rules>(world: &World<R>, state: &State) -> bool {
-    let (group, volume) = (PgId::new(0), world.volumes.get(state.volume));
+fn has_caught_up<R: Rules>(world: &World<R>, state: &State, group: PgId) -> bool {
+    let volume = world.volumes.get(state.volume);
     world.started(state).zip(&volume.epochs).all(|((_, node), epoch)| {
         let (Some(next), Some(base)) = (node.machine.membership(group), epoch.base) else {
             return true;
@@ -149,7 +162,9 @@ fn retires_replacement<R: Rules>(world: &World<R>, state: &State) -> bool {
 
 /// Follows one state in [`ONE_IN`] to the end of its change, both ways.
 pub(crate) fn broken<R: Rules>(world: &World<R>, state: &State) -> Option<Property> {
-    if world.configuration.joining > 0 && !has_caught_up(world, state) {
+    let mut changing =
+        world.configuration.groups().take(world.configuration.changing_groups.into());
+    if world.configuration.joining > 0 && !changing.all(|own| has_caught_up(world, state, own)) {
         return Some(Property::Membership);
     }
     if world.configuration.forced != 0 && retires_replacement(world, state) {
@@ -171,13 +186,29 @@ pub(crate) fn broken<R: Rules>(world: &World<R>, state: &State) -> Option<Proper
     })
 }
 
+/// Installs the empty disks that a membership of the `group` is waiting for.
+fn provide_disks<R: Rules>(world: &World<R>, group: &mut [Node<R>]) {
+    let known = Vec::from_iter(group.iter().map(|node| *node.durable().membership()));
+    for (position, node) in Position::first(group.len()).zip(group) {
+        let naming = known.iter().filter(|own| own.everyone().contains(position));
+        let wanted = naming.map(|own| own.incarnation(position)).max();
+        let image = node.durable();
+        let new = wanted.filter(|wanted| *wanted > image.incarnation());
+        if let Some(new) =
+            new.and_then(|new| SegmentImage::join(image.group(), *image.geometry(), new))
+        {
+            *node = world.node(new);
+        }
+    }
+}
+
 /// A continuation from a state, in which all segments are reachable and one new writer recovers.
 struct Continuation<R: Rules> {
-    segments: Vec<Segment<R>>,
+    segments: Vec<Node<R>>,
     writer: Writer<R>,
     effects: Vec<WriterEffect>,
-    settled: Option<Membership>,
     is_open: bool,
+    is_forced: bool,
 }
 
 impl<R: Rules> Continuation<R> {
@@ -191,12 +222,13 @@ impl<R: Rules> Continuation<R> {
             }
             segment
         };
-        let segments: Vec<Segment<R>> = (0..world.slots_count()).map(awake).collect();
+        let mut segments: Vec<Node<R>> = (0..world.slots_count()).map(awake).collect();
+        segments.chunks_mut(world.members()).for_each(|group| provide_disks(world, group));
         let mut effects = Vec::new();
         let geometry = world.configuration.geometry();
         let forced = SegmentSet::from_bits(world.configuration.forced);
         // Until a segment knows that those disks are retired, only a forced open can succeed.
-        let counts_on_lost = |segment: &Segment<R>| {
+        let counts_on_lost = |segment: &Node<R>| {
             let membership = segment.durable().membership();
             forced.iter().all(|lost| membership.knows(lost, Incarnation::new(0)))
         };
@@ -212,32 +244,61 @@ impl<R: Rules> Continuation<R> {
         } else {
             Writer::open_under(world.rules, epoch, geometry, &mut effects)
         };
-        Self { segments, writer, effects, settled: None, is_open: false }
+        Self { segments, writer, effects, is_open: false, is_forced }
     }
 
     /// Returns whether repeating `step` ends the change in progress, if any, with every
     /// acknowledged commit at or below the recovery point.
     fn ends(mut self, world: &World<R>, state: &State, step: Step) -> bool {
+        // The writer does not repeat a seal that a damaged segment has refused.
+        if state.budget.damages < world.configuration.damages {
+            self.gossip(world);
+        }
         // Each round delivers all messages, runs gossip, and takes one step.
         for _ in 0..12 {
             self.tell(world);
             self.gossip(world);
-            let group = PgId::new(0);
-            let membership = self.writer.membership(group).copied();
-            if let Some(membership) = membership
-                && self.is_open
-                && membership.is_settled()
-            {
-                if membership.quorums().as_single().is_some() {
-                    let told = world.volumes.get(state.volume).told();
-                    // A backtrack revokes acknowledged commits; P1 checks that case.
-                    let goes_back = world.configuration.backtracks > 0;
-                    return self.writer.vdl().is_some_and(|vdl| goes_back || vdl.lsn() >= told);
+            let groups = self.writer.geometry().groups();
+            let groups = groups.take(world.configuration.changing_groups.into());
+            let mut has_ended = self.is_open;
+            for group in groups {
+                let settled = self.writer.membership(group).filter(|own| own.is_settled());
+                let is_joint = settled.is_some_and(|own| own.quorums().as_single().is_none());
+                has_ended &= settled.is_some() && !is_joint;
+                if self.is_open && is_joint {
+                    self.writer.step(WriterInput::Step { group, step }, &mut self.effects);
                 }
-                self.writer.step(WriterInput::Step { group, step }, &mut self.effects);
+            }
+            if has_ended {
+                let told = world.volumes.get(state.volume).told();
+                // A backtrack revokes acknowledged commits; P1 checks that case.
+                let goes_back = world.configuration.backtracks > 0;
+                return self.writer.vdl().is_some_and(|vdl| goes_back || vdl.lsn() >= told);
             }
         }
-        false
+        let Budget { damages, losses, .. } = state.budget;
+        (damages < world.configuration.damages || losses < world.configuration.losses)
+            && self.segments.chunks(world.members()).any(|group| self.lacks_disks(world, group))
+    }
+
+    /// Returns whether a membership of the `group` needs a segment that is emptied, or that gossip
+    /// has not repaired.
+    fn lacks_disks(&self, world: &World<R>, group: &[Node<R>]) -> bool {
+        let lost = SegmentSet::from_bits(world.configuration.forced);
+        let known = group.iter().map(|node| *node.durable().membership());
+        let forced = known.clone().filter(|_| self.is_forced);
+        known.chain(forced.flat_map(|own| own.forced(world.rules, lost))).any(|membership| {
+            let mut usable = SegmentSet::EMPTY;
+            for (position, node) in Position::first(group.len()).zip(group) {
+                if node.has_vote() && membership.knows(position, node.durable().incarnation()) {
+                    usable.insert(position);
+                }
+            }
+            let quorums = membership.quorums();
+            !(quorums.writes(usable, 0)
+                && membership.before().writes(usable, 0)
+                && quorums.members().without(quorums.reading().members()).is_within(usable))
+        })
     }
 
     fn tell(&mut self, world: &World<R>) {
@@ -245,9 +306,6 @@ impl<R: Rules> Continuation<R> {
             for effect in std::mem::take(&mut self.effects) {
                 match effect {
                     WriterEffect::Report(Report::Opened { .. }) => self.is_open = true,
-                    WriterEffect::Report(Report::Settled { membership, .. }) => {
-                        self.settled = Some(membership);
-                    }
                     WriterEffect::Report(_) | WriterEffect::SendReader { .. } => {}
                     WriterEffect::Send { group, to, message } => {
                         for position in to.iter() {

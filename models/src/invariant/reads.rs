@@ -16,10 +16,10 @@ use quorate_core::reader::{ReadRefusal, Reader, ReaderEffect, ReaderInput, Reade
 use quorate_core::record::Record;
 use quorate_core::refusal::Refusal;
 use quorate_core::rules::Rules;
-use quorate_core::segment::Segment;
 use quorate_core::writer::Writer;
 
 use super::{Property, changes};
+use crate::node::Node;
 use crate::volume_spec::Volume;
 use crate::witness::Witness;
 use crate::world::{State, World};
@@ -59,7 +59,7 @@ pub(crate) fn pages<R: Rules>(world: &World<R>) -> impl Iterator<Item = PageId> 
 fn read_is_right<R: Rules>(
     world: &World<R>,
     writer: &Writer<R>,
-    segment: &Segment<R>,
+    segment: &Node<R>,
     volume: &Volume,
     epoch: usize,
     page: PageId,
@@ -85,7 +85,7 @@ fn read_is_right<R: Rules>(
 /// segment's refusal, if any.
 pub fn read<R: Rules>(
     writer: &Writer<R>,
-    segment: &Segment<R>,
+    segment: &Node<R>,
     page: PageId,
     read_point: Option<ReadPoint>,
     refused: &mut dyn FnMut(&Refusal),
@@ -199,7 +199,7 @@ fn ask_reader<R: Rules>(
 fn reader_reads_right<R: Rules>(
     world: &World<R>,
     reader: &Reader<R>,
-    segment: &Segment<R>,
+    segment: &Node<R>,
     volume: &Volume,
     number: usize,
     page: PageId,

@@ -15,13 +15,13 @@ use quorate_core::image::SegmentImage;
 use quorate_core::lsn::Lsn;
 use quorate_core::membership::Membership;
 use quorate_core::rules::Rules;
-use quorate_core::segment::Segment;
 use quorate_core::truncation::History;
 use quorate_core::writer::{PhaseName, Writer};
 
 use super::Liveness;
 use crate::configuration::Granularity;
 use crate::intern::{Memo, combine};
+use crate::node::Node;
 use crate::step::{as_u8, position_of};
 use crate::world::{Disk, GROUPS, MEMBERS, Slot, SlotOutcome, State, World, WriterOutcome};
 
@@ -350,7 +350,7 @@ impl<'w, R: Rules> Fair<'w, R> {
     pub(super) fn seat(&mut self, group: u8, position: u8, image: SegmentImage) {
         let disk = (self.world.configuration.crashes > 0)
             .then(|| Disk { image: image.clone(), writes: Vec::new() });
-        let segment = Segment::recover_under(self.world.rules, image);
+        let segment = self.world.node(image);
         let slot = Slot { segment, disk, outbox: Vec::new(), inbox: Vec::new() };
         self.set_slot(group, position, self.world.intern_slot(slot));
         self.reconnect(group, position);
@@ -370,7 +370,7 @@ impl<'w, R: Rules> Fair<'w, R> {
     }
 
     /// Returns the reachable segments of a group, with their positions.
-    pub(super) fn segments(&self, group: usize) -> impl Iterator<Item = (u8, &'w Segment<R>)> {
+    pub(super) fn segments(&self, group: usize) -> impl Iterator<Item = (u8, &'w Node<R>)> {
         let world = self.world;
         let slots = self.slots.get(group).copied().unwrap_or([u32::MAX; MEMBERS]);
         let reachable = self.reachable(group);
@@ -507,9 +507,9 @@ fn oldest_write<R: Rules>(world: &World<R>, slot: u32) -> Option<u8> {
 /// Returns whether `writer` is installing a recovery point that none of `segments` reaches.
 pub(super) fn is_orphaned<'a, R: Rules>(
     writer: &Writer<R>,
-    mut segments: impl Iterator<Item = &'a Segment<R>>,
+    mut segments: impl Iterator<Item = &'a Node<R>>,
 ) -> bool {
     let point = writer.history().map_or(Lsn::ZERO, History::after);
-    let reaches = |segment: &Segment<R>| segment.durable().scl().lsn() >= point;
+    let reaches = |segment: &Node<R>| segment.durable().scl().lsn() >= point;
     writer.phase() == PhaseName::Installing && !segments.any(reaches)
 }

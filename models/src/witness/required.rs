@@ -3,6 +3,7 @@
 use quorate_core::rules::Rules;
 
 use super::Witness::{self, *};
+use crate::feature::Feature;
 use crate::world::World;
 
 const REQUIRED: &[(&[&str], &[Witness])] = &[
@@ -94,6 +95,16 @@ const REQUIRED: &[(&[&str], &[Witness])] = &[
     (&["cut-backtrack"], &[WentBack, StaleSegmentReturned]),
     (&["cut-undo"], &[WentBack, WentForward, StaleSegmentReturned]),
     (&["base-competing"], &[BaseTaken, Dropped]),
+    (&["mixed"], &[Durable, StepPublish, StepResend]),
+    (&["old-backtrack", "forced-backtrack"], &[WentBack, Opened]),
+    (&["old-damage", "growth-damage", "forced-damage"], &[Repaired, Opened]),
+    (&["hold-in-mtr"], &[Discarded, WentBack]),
+    (&["old-change"], &[BaseTaken, Replaced, Opened]),
+    (&["old-forced"], &[BaseTaken, Opened]),
+    (&["old-growth", "growth-forced"], &[GrowthFound, GrowthWritten]),
+    (&["groups-change"], &[SpansGroups, Replaced]),
+    (&["groups-forced", "forced-replace"], &[Opened]),
+    (&["checkpoint-transfer"], &[Released, Staged, StagedBaseTaken, Opened]),
     (&["backtrack-limit"], &[WentBack, Throttled]),
     (&["backtrack-mtr", "backtrack-e2", "backtrack-split"], &[WentBack]),
     (&["backtrack-groups"], &[WentBack, SpansGroups]),
@@ -109,7 +120,9 @@ pub fn missed_witnesses<R: Rules>(world: &World<R>) -> Vec<String> {
     let Some((_, witnesses)) = own else { return Vec::new() };
     let seen = &world.witnesses;
     let witnesses = witnesses.iter().filter(|witness| !seen.has(**witness));
-    witnesses.map(|witness| witness.name().to_owned()).collect()
+    let pairs = Feature::pairs(world.configuration.features).filter(|pair| !world.has_seen(*pair));
+    let pairs = pairs.map(|[first, second]| format!("{first:?} with {second:?}"));
+    witnesses.map(|witness| witness.name().to_owned()).chain(pairs).collect()
 }
 
 #[cfg(test)]
@@ -128,6 +141,14 @@ mod tests {
         listed.sort_unstable();
         all.sort_unstable();
         assert_eq!(listed, all);
+    }
+
+    #[test]
+    fn a_pair_that_no_state_shows_is_vacuous() {
+        let apart =
+            Configuration { backtracks: 0, epochs: 1, ..*named("backtrack-damage").unwrap() };
+        let explored = World::new(&apart, Sound, 0).checker().spawn_dfs().join();
+        assert!(missed_witnesses(explored.model()).contains(&"Backtrack with Damage".into()));
     }
 
     #[test]

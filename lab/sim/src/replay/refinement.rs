@@ -109,7 +109,9 @@ impl<'a, R: Rules> Run<'a, R> {
         }
         let (context, images) =
             ((&self.universe, &self.shared), stopovers.up_to(machine.durable()));
-        let checked = proof.step(context, images, &|record| staged.contains(record), sent);
+        // A recording does not say which starts follow a fault of the disk.
+        let has_fault = matches!(entry, Entry::Started(_));
+        let checked = proof.step(context, images, &|own| staged.contains(own), sent, has_fault);
         checked.map_err(|why| format!("refinement: segment {}: {why}", name.1))
     }
 }
