@@ -204,7 +204,8 @@ struct Run {
     seed: u64,
     /// Append results to this file and skip configurations that it already covers for the same
     /// sources and seed
-    #[arg(long, value_name = "FILE", conflicts_with = "mutant", conflicts_with_all = bounds::flags())]
+    #[arg(long, value_name = "FILE", conflicts_with = "mutant")]
+    #[arg(conflicts_with_all = bounds::flags())]
     resume: Option<PathBuf>,
     /// Stop a search as incomplete once it uses this much memory, such as 4GB; applies to each job
     /// [default: with bounds, half of the available memory; otherwise no limit]
