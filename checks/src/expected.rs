@@ -208,8 +208,8 @@ const fn live(
 /// The pinned liveness results of each configuration with up to five million states, except
 /// `backtrack-base`, in which a segment must be replaced (protocol: backtrack),
 /// `backtrack-damages`, in which too few segments may keep their vote, `replace-six`,
-/// `base-competing`, those of pairs of features, and those in which retired disks return: the check would take those disks for
-/// a read quorum.
+/// `base-competing`, those of pairs of features, and those in which retired disks return: the check
+/// would take those disks for a read quorum.
 pub const LIVE_PINS: &[LivePin] = &[
     live(Tier::Quick, "change-single", 1, (726, 1_525), [26, 0, 64, 52], (0, 56)),
     live(Tier::Quick, "forced-again", 1, (4_147, 4_905), [32, 13, 79, 53], (0, 0)),

@@ -180,8 +180,8 @@ impl<R: Rules> World<R> {
             }
         }
         for effect in &effects {
-            if let WriterEffect::Report(Report::Refused(CommandRefusal::NotConsistent { nearest })) =
-                effect
+            if let WriterEffect::Report(Report::Refused(refusal)) = effect
+                && let CommandRefusal::NotConsistent { nearest } = refusal
                 && self.skips_a_commit(state, writer, *nearest, target)
             {
                 return Err(Flaw::Lost);

@@ -1,8 +1,8 @@
 //! Random walks through configurations that mix all features.
 //!
-//! A seed selects the bounds of a configuration, and several walks through it. Each walk has its own
-//! weights for the kinds of step, and changes the segments that are unreachable now and then. Every
-//! state is checked as in an exhaustive search.
+//! A seed selects the bounds of a configuration, and several walks through it. Each walk has its
+//! own weights for the kinds of step, and changes the segments that are unreachable now and then.
+//! Every state is checked as in an exhaustive search.
 
 use fastrand::Rng;
 use quorate_core::rules::Rules;
