@@ -293,7 +293,9 @@ fn allowed(
         Groups | Growth | Replacements | Reshape | Rebuild if !layout::is_free(base) => {
             (unchanged, "the configuration has its own script or membership steps")
         }
-        RebuildGroups | RebuildAt | Rebuilds | History | Allocation if is_scripted => {
+        RebuildGroups | RebuildAt | Rebuilds | History | Allocation | Collect | Hold | Cuts
+            if is_scripted =>
+        {
             (unchanged, "the configuration's script depends on it")
         }
         Segments => (1..=most - value(Replacements), "the model has no room for more with spares"),
