@@ -522,6 +522,7 @@ pub const REDUNDANT: &[(&str, &str)] = &[
     ("old-forced", "a forced rebuild with batches, collection, holds and cuts"),
     ("old-growth", "growth with batches, collection, holds and cuts"),
     ("growth-damage", "growth with damage"),
+    ("growth-replace", "growth with a replacement"),
     ("growth-forced", "growth with a forced rebuild"),
     ("forced-backtrack", "a forced rebuild with a backtrack"),
     ("forced-damage", "a forced rebuild with damage"),

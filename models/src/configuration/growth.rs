@@ -130,7 +130,6 @@ pub(super) const GROWTH_CHANGE: Configuration = Configuration {
     name: "growth-change",
     purpose: "a volume grows during a member replacement in its first group and a recovery, on \
         three segments plus a spare",
-    features: &[Feature::Growth, Feature::Replacement],
     quorums: SMALLEST,
     joining: 1,
     epochs: 2,

@@ -535,6 +535,7 @@ pub const ALL: &[Configuration] = &[
     pairs::GROUPS_CHANGE,
     pairs::GROUPS_FORCED,
     pairs::GROWTH_DAMAGE,
+    pairs::GROWTH_REPLACE,
     pairs::GROWTH_FORCED,
     pairs::FORCED_BACKTRACK,
     pairs::FORCED_DAMAGE,

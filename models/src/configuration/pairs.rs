@@ -2,7 +2,7 @@
 
 use quorate_core::membership::Step;
 
-use super::Scripted::{Collect, Group, Recover, Seal, Settle, Write};
+use super::Scripted::{Collect, Group, Pull, Recover, Seal, Settle, Write};
 use super::list::{SMALL, SMALLEST};
 use super::scripts::{FINISH, install, replace, step};
 use super::splits::PAIR;
@@ -223,6 +223,25 @@ pub(super) const GROWTH_DAMAGE: Configuration = Configuration {
     epochs: 2,
     damages: 1,
     seals_stop: true,
+    ..GROWING
+};
+
+/// D is replacing C, and has caught up.
+pub(super) const GROWTH_REPLACE: Configuration = Configuration {
+    name: "growth-replace",
+    purpose: "a volume grows while a replacement in its first group is finished, on three segments \
+        plus a spare",
+    features: &[Growth, Replacement],
+    quorums: SMALLEST,
+    joining: 1,
+    writes: 2,
+    mtrs: &[&[0], &[1]],
+    gossip: false,
+    steps: &[replace(2, 3), FINISH, Step::Grow],
+    steps_scripted: 1,
+    steps_max: 3,
+    roles: &[0, 0, 1, 2],
+    script: &[write(0), Settle { on: ALL }, step(0), Settle { on: ALL }, Pull { into: 3, from: 0 }],
     ..GROWING
 };
 

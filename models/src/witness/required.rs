@@ -102,6 +102,7 @@ const REQUIRED: &[(&[&str], &[Witness])] = &[
     (&["old-change"], &[BaseTaken, Replaced, Opened]),
     (&["old-forced"], &[BaseTaken, Opened]),
     (&["old-growth", "growth-forced"], &[GrowthFound, GrowthWritten]),
+    (&["growth-replace"], &[Replaced, GrowthWritten]),
     (&["groups-change"], &[SpansGroups, Replaced]),
     (&["groups-forced", "forced-replace"], &[Opened]),
     (&["checkpoint-transfer"], &[Released, Staged, StagedBaseTaken, Opened]),
