@@ -111,6 +111,7 @@ pub const PINS: &[Pin] = &[
     pin("groups-forced", 346_058, 3_475_691, 24),
     pin("growth-damage", 7_376, 54_098, 22),
     pin("growth-forced", 7_774, 50_001, 28),
+    pin("growth-replace", 58_695, 361_850, 27),
     pin("hold-in-mtr", 1_088, 7_921, 11),
     pin("mixed", 30_864, 269_009, 19),
     pin("old-backtrack", 8_435, 71_581, 13),
