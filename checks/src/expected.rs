@@ -226,7 +226,7 @@ pub const LIVE_PINS: &[LivePin] = &[
     live(Tier::Quick, "zombie-e2r2", 16, (5_285, 61_601), [45, 26, 164, 89], (0, 0)),
     live(Tier::Quick, "change-begin", 64, (1_593, 31_086), [39, 15, 88, 58], (0, 8_551)),
     live(Tier::Quick, "damage-small", 64, (5_794, 36_643), [29, 15, 78, 55], (0, 4_682)),
-    live(Tier::Quick, "collect-hold", 64, (1_740, 14_163), [23, 0, 60, 48], (0, 3_028)),
+    live(Tier::Quick, "collect-hold", 64, (1_765, 14_200), [23, 0, 60, 49], (0, 3_028)),
     live(Tier::Quick, "backtrack-small", 64, (2_358, 17_626), [29, 15, 78, 56], (0, 0)),
     live(Tier::Quick, "history-full", 64, (2_206, 1_184), [14, 0, 0, 27], (136_418, 3_606)),
     live(Tier::Quick, "collect-six", 64, (365, 28_477), [42, 25, 162, 71], (0, 0)),
